@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use weir_checkpoint::{Manifest, SectionRef, SubtaskState, TaskState};
+use weir_checkpoint::{Manifest, SectionRef, SeenSections, SubtaskState, TaskState};
 use weir_core::OperatorUid;
 use weir_graph::JobPlan;
 use weir_proto::v1;
@@ -16,6 +16,9 @@ use crate::states::TaskKey;
 pub(crate) struct Breakdown {
     tasks: BTreeMap<TaskKey, v1::TaskCheckpoint>,
     operators: BTreeMap<OperatorUid, v1::OperatorCheckpoint>,
+    seen: SeenSections,
+    /// What the sizes of subtasks count more than once. After a rescale, several name the same sections.
+    repeated_bytes: u64,
 }
 
 impl Breakdown {
@@ -68,6 +71,8 @@ impl Breakdown {
             split_count: state.splits.iter().filter(|split| !split.is_finished).count() as u32,
         };
         let all_bytes = bytes(state.sections());
+        let repeated_bytes = bytes(state.sections().filter(|section| !self.seen.is_new(section)));
+        self.repeated_bytes = self.repeated_bytes.saturating_add(repeated_bytes);
         if all_bytes > 0 || subtask.split_count > 0 {
             let new = || v1::OperatorCheckpoint {
                 operator: uid.0.clone(),
@@ -75,9 +80,15 @@ impl Breakdown {
                 ..Default::default()
             };
             let operator = self.operators.entry(uid.clone()).or_insert_with(new);
-            operator.bytes = operator.bytes.saturating_add(all_bytes);
+            operator.bytes = operator.bytes.saturating_add(all_bytes - repeated_bytes);
             operator.subtasks.push(subtask);
         }
+    }
+
+    /// No more answers come. Returns the bytes that they have counted more than once.
+    pub(super) fn close(&mut self) -> u64 {
+        self.seen = SeenSections::default();
+        self.repeated_bytes
     }
 
     /// A measure of its memory.
@@ -115,6 +126,21 @@ mod tests {
         let subtasks = operators.iter().flat_map(|of| &of.subtasks);
         let of_subtasks: u64 = subtasks.map(|of| of.state_bytes + of.in_flight_bytes + of.output_bytes).sum();
         assert_eq!([of_subtasks, operators.iter().map(|of| of.bytes).sum()], [manifest.state_bytes(); 2]);
+    }
+
+    #[test]
+    fn section_that_several_subtasks_name_counts_once() {
+        let golden = include_bytes!("../../../crates/checkpoint/tests/golden/manifest-v5");
+        let mut manifest = Manifest::decode(golden, "golden").unwrap();
+        let bytes_before = manifest.state_bytes();
+        let shared = manifest.operators[1].subtasks[0].tables[0].sections[0].clone();
+        for (start, subtask) in (0..).zip(&mut manifest.operators[1].subtasks) {
+            let groups = weir_core::KeyGroupRange { start, end: start + 1 };
+            subtask.tables[0].sections.push(shared.regrouped(groups));
+        }
+        let mut breakdown = Breakdown::of_manifest(&manifest);
+        let bytes: u64 = breakdown.operators.values().map(|of| of.bytes).sum();
+        assert_eq!([bytes, breakdown.close()], [bytes_before + shared.length, shared.length]);
     }
 
     #[test]

@@ -95,13 +95,14 @@ impl CheckpointHistory {
 
     /// All tasks have answered.
     pub(crate) fn answered(&mut self, checkpoint_id: u64, costs: &CheckpointStats) {
+        let repeated_bytes = self.breakdowns.get_mut(&checkpoint_id).map_or(0, Breakdown::close);
         self.with(checkpoint_id, |details| {
             details.start_delay_us = costs.start_delay_us;
             details.alignment_us = costs.alignment_us;
             details.freeze_us = costs.freeze_us;
             details.write_us = costs.write_us;
             details.upload_us = costs.upload_us;
-            details.bytes = costs.bytes;
+            details.bytes = costs.bytes.saturating_sub(repeated_bytes);
             details.new_bytes = costs.new_bytes;
             details.in_flight_bytes = costs.in_flight_bytes;
             details.is_unaligned = costs.is_unaligned;
@@ -122,6 +123,7 @@ impl CheckpointHistory {
     /// It has failed.
     pub(crate) fn failed(&mut self, checkpoint_id: u64, failure: &CheckpointFailure, duration_us: u64) {
         self.failed_count += 1;
+        self.breakdowns.get_mut(&checkpoint_id).map(Breakdown::close);
         self.with(checkpoint_id, |details| {
             details.status = CheckpointStatus::Failed.into();
             details.failure_code = failure.code().to_owned();

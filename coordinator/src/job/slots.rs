@@ -60,7 +60,7 @@ impl Slots {
     /// workers may have enough local copies of its state to be worth an uneven spread.
     pub(super) fn request(&mut self, job: &PreparedJob, restored: Option<&Manifest>, before: &Placement) {
         let needed = job.plan.slots_needed();
-        let has_new_state = |manifest: &Manifest| has_held_changes(manifest) || manifest.has_inline_objects();
+        let has_new_state = |manifest: &Manifest| has_held_changes(manifest) || manifest.needs_packing();
         let is_too_new = new_settings::is_too_new(&job.graph) || restored.is_some_and(has_new_state);
         // An older worker may have registered during the checkpoint of a move, and got the job.
         let asks_again = is_too_new && self.cluster.avoid_older_workers(self.job);

@@ -24,8 +24,8 @@ mod section_index;
 pub use error::CheckpointError;
 pub use layout::{Incarnation, ManifestLocation};
 pub use manifest::{
-    ChannelState, CheckpointKind, Manifest, ObjectRef, OperatorState, RangeWatermark, SectionRef, SplitState,
-    SubtaskState, TableScope, TableState,
+    ChannelState, CheckpointKind, Manifest, ObjectRef, OperatorState, RangeWatermark, SectionRef,
+    SeenSections, SplitState, SubtaskState, TableScope, TableState,
 };
 pub use output::OutputState;
 pub use section_index::{Packing, SectionIndex};

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use weir_core::key_group::KEY_GROUP_COUNT_MAX;
-use weir_core::{CheckpointId, EventTime, FencingToken, JobId, OperatorUid, SplitIndex, SubtaskIndex, Value};
+use weir_core::{
+    CheckpointId, EventTime, FencingToken, JobId, KeyGroupRange, OperatorUid, SplitIndex, SubtaskIndex, Value,
+};
 
 use crate::layout::{self, Incarnation, ObjectName};
 use crate::output::{self, OutputState};
@@ -269,9 +271,46 @@ pub struct SectionRef {
     pub first_key_group: u32,
     /// Last key group with rows; 0 in a shared table.
     pub last_key_group: u32,
+    /// Whether these key groups replace those that the section was written for. Readers pass its rows through
+    /// `weir_state::native::regrouped`, and several subtasks may name it. Since version 6.
+    #[serde(skip)]
+    pub is_regrouped: bool,
+}
+
+/// Finds the sections that several subtasks name, so that sizes count them once.
+#[derive(Debug, Default)]
+pub struct SeenSections(BTreeSet<(u128, u128)>);
+
+impl SeenSections {
+    /// Notes a reference. Returns whether it is the first to its section.
+    pub fn is_new(&mut self, section: &SectionRef) -> bool {
+        !section.is_regrouped || self.0.insert((section.checksum, section.object.checksum))
+    }
 }
 
 impl SectionRef {
+    /// From its first key group to its last.
+    pub fn key_groups(&self) -> KeyGroupRange {
+        KeyGroupRange { start: self.first_key_group, end: self.last_key_group.saturating_add(1) }
+    }
+
+    /// A reference to the same bytes for other key groups, of which there must be one. Unless the section is
+    /// of a file table, they must be among its present ones: its other rows are outdated.
+    #[must_use]
+    pub fn regrouped(&self, groups: KeyGroupRange) -> SectionRef {
+        SectionRef {
+            first_key_group: groups.start,
+            last_key_group: groups.end - 1,
+            is_regrouped: self.is_regrouped || groups != self.key_groups(),
+            ..self.clone()
+        }
+    }
+
+    /// Whether only version 6 can hold it.
+    fn needs_packing(&self) -> bool {
+        self.is_regrouped || self.object.is_inline()
+    }
+
     /// Whether the section may hold rows of the key groups `[start, end)`.
     pub fn intersects(&self, start: u32, end: u32) -> bool {
         self.first_key_group < end && start <= self.last_key_group
@@ -336,6 +375,18 @@ impl Manifest {
         Manifest::decode_with(bytes, Vec::new(), place)
     }
 
+    /// Decodes a manifest that has indexes, without them and without any section. That is enough to dispose
+    /// of it. `None` if it has no indexes.
+    ///
+    /// **Errors**: as [`Manifest::decode`].
+    pub fn decode_without_sections(bytes: &[u8], place: &str) -> Result<Option<Manifest>> {
+        let (packed::SINCE_VERSION.., body) = envelope::open(MAGIC, FORMAT_VERSION, bytes, place)? else {
+            return Ok(None);
+        };
+        let body = PackedBody::open(body, place)?;
+        if body.index_objects.is_empty() { Ok(None) } else { body.decode_bare().map(Some) }
+    }
+
     /// The objects of the indexes that an encoded manifest refers to.
     pub(crate) fn index_objects(bytes: &[u8], place: &str) -> Result<Vec<ObjectRef>> {
         match envelope::open(MAGIC, FORMAT_VERSION, bytes, place)? {
@@ -383,14 +434,16 @@ impl Manifest {
         of_sections.chain(self.indexes().iter().map(|index| &index.object))
     }
 
-    /// Whether some of its state lies in it, which only version 6 can hold.
-    pub fn has_inline_objects(&self) -> bool {
-        self.sections().any(|section| section.object.is_inline())
+    /// Whether it has inline objects or regrouped references, which only version 6 can hold.
+    pub fn needs_packing(&self) -> bool {
+        self.sections().any(SectionRef::needs_packing)
     }
 
     /// Size of the state that it refers to, in bytes.
     pub fn state_bytes(&self) -> u64 {
-        self.sections().fold(0, |sum, section| sum.saturating_add(section.length))
+        let mut seen = SeenSections::default();
+        let distinct = self.sections().filter(|section| seen.is_new(section));
+        distinct.fold(0, |sum, section| sum.saturating_add(section.length))
     }
 
     pub(crate) fn subtasks(&self) -> impl Iterator<Item = &SubtaskState> {
@@ -462,9 +515,9 @@ pub(crate) fn version_for<'a>(subtasks: impl Iterator<Item = &'a SubtaskState>) 
     let mut section_count = 0;
     let needed = |subtask: &SubtaskState| {
         section_count += subtask.sections().count();
-        let has_inline_objects = subtask.sections().any(|section| section.object.is_inline());
+        let needs_packing = subtask.sections().any(SectionRef::needs_packing);
         match (subtask.has_file_table(), subtask.ahead.is_empty()) {
-            _ if has_inline_objects || section_count > LISTED_SECTIONS_MAX => packed::SINCE_VERSION,
+            _ if needs_packing || section_count > LISTED_SECTIONS_MAX => packed::SINCE_VERSION,
             (true, _) => NATIVE_SINCE,
             (false, false) => AHEAD_SINCE,
             (false, true) => output::SINCE_VERSION,

@@ -35,6 +35,8 @@ const RUN: u8 = 1;
 const FOLLOWS: u8 = 2;
 /// The section has the key groups of the one before it.
 const SAME_KEY_GROUPS: u8 = 4;
+/// See [`SectionRef::is_regrouped`].
+const REGROUPED: u8 = 8;
 
 const HAS_UUID: u8 = 1;
 const IS_INLINE: u8 = 2;
@@ -101,18 +103,24 @@ impl<'a> PackedBody<'a> {
         Ok(PackedBody { json: &body[..end], index_objects, reader })
     }
 
+    /// Decodes all but the lists of sections, which stay empty.
+    ///
+    /// **Errors**: `Malformed`.
+    pub(crate) fn decode_bare<T: Packable>(&self) -> Result<T> {
+        serde_json::from_slice(self.json).map_err(|error| malformed(self.reader.place, error.to_string()))
+    }
+
     /// Decodes the rest, with the indexes that its objects hold.
     ///
     /// **Errors**: `Malformed`.
     pub(crate) fn decode<T: Packable>(self, indexes: &[SectionIndex]) -> Result<T> {
-        let PackedBody { json, index_objects, mut reader } = self;
+        let mut content: T = self.decode_bare()?;
+        let PackedBody { index_objects, mut reader, .. } = self;
         let place = reader.place;
         if !index_objects.iter().eq(indexes.iter().map(|index| &index.object)) {
             return Err(malformed(place, "it cannot be read without its indexes"));
         }
         let indexed = Vec::from_iter(indexes.iter().flat_map(|index| index.sections.iter()));
-        let mut content: T =
-            serde_json::from_slice(json).map_err(|error| malformed(place, error.to_string()))?;
         for subtask in content.subtasks_mut() {
             for table in &mut subtask.tables {
                 table.sections = reader.list(&indexed)?;
@@ -191,7 +199,8 @@ impl<'a> Writer<'a> {
     fn section(&mut self, section: &'a SectionRef, before: Option<&SectionRef>) {
         let follows = before.is_some_and(|before| before.is_followed_by(section));
         let has_same_groups = before.map(key_groups) == Some(key_groups(section));
-        self.bytes.push(u8::from(follows) * FOLLOWS + u8::from(has_same_groups) * SAME_KEY_GROUPS);
+        let omitted = u8::from(follows) * FOLLOWS + u8::from(has_same_groups) * SAME_KEY_GROUPS;
+        self.bytes.push(omitted + u8::from(section.is_regrouped) * REGROUPED);
         if !follows {
             self.object(&section.object);
             self.number(section.offset);
@@ -297,7 +306,7 @@ impl<'a> Reader<'a> {
         }
         let mut sections: Vec<SectionRef> = Vec::new();
         while sections.len() < count {
-            let flags = self.flags(RUN | FOLLOWS | SAME_KEY_GROUPS)?;
+            let flags = self.flags(RUN | FOLLOWS | SAME_KEY_GROUPS | REGROUPED)?;
             if flags & RUN == 0 {
                 let section = self.section(flags, sections.last())?;
                 sections.push(section);
@@ -314,7 +323,7 @@ impl<'a> Reader<'a> {
     }
 
     fn section(&mut self, flags: u8, before: Option<&SectionRef>) -> Result<SectionRef> {
-        if flags != 0 && before.is_none() {
+        if flags & !REGROUPED != 0 && before.is_none() {
             return Err(self.broken("a first entry that continues another"));
         }
         let (object, offset) = match before.filter(|_| flags & FOLLOWS != 0) {
@@ -328,7 +337,17 @@ impl<'a> Reader<'a> {
             None => (self.number()?, self.number()?),
         };
         let checksum = self.bits()?;
-        Ok(SectionRef { object, offset, length, checksum, rows, first_key_group, last_key_group })
+        let is_regrouped = flags & REGROUPED != 0;
+        Ok(SectionRef {
+            object,
+            offset,
+            length,
+            checksum,
+            rows,
+            first_key_group,
+            last_key_group,
+            is_regrouped,
+        })
     }
 
     fn object(&mut self) -> Result<ObjectRef> {

@@ -91,8 +91,10 @@ fn writer(list: &[u8]) -> StateObjectWriter {
     writer
 }
 
+type SectionKey = (u128, u128, u64, u32);
+
 /// Finds sections in some indexes.
-pub(crate) struct IndexedSections<'a>(BTreeMap<(u128, u128, u64), (usize, &'a SectionRef)>);
+pub(crate) struct IndexedSections<'a>(BTreeMap<SectionKey, (usize, &'a SectionRef)>);
 
 impl<'a> IndexedSections<'a> {
     pub(crate) fn new(indexes: &'a [SectionIndex]) -> Self {
@@ -106,9 +108,11 @@ impl<'a> IndexedSections<'a> {
         (*found == section).then_some(*number)
     }
 
-    /// Objects of several subtasks may have the same bytes, so the key has a hash of the path.
-    fn key(section: &SectionRef) -> (u128, u128, u64) {
-        (section.checksum, xxhash_rust::xxh3::xxh3_128(section.object.path.as_bytes()), section.offset)
+    /// Objects of several subtasks may have the same bytes, so the key has a hash of the path. And each
+    /// regrouped reference to a section needs its own entry.
+    fn key(section: &SectionRef) -> SectionKey {
+        let path_hash = xxhash_rust::xxh3::xxh3_128(section.object.path.as_bytes());
+        (section.checksum, path_hash, section.offset, section.first_key_group)
     }
 }
 
@@ -119,7 +123,7 @@ impl Manifest {
     /// `base` must be the newest completed checkpoint, which stays until this one completes. If the same
     /// attempt wrote it, those of its indexes are kept of which at least half is still needed.
     pub fn pack(&mut self, base: Option<&Manifest>, mut new_path: impl FnMut() -> String) {
-        if !self.has_inline_objects() && self.sections().count() < PACKED_SECTIONS_MIN {
+        if !self.needs_packing() && self.sections().count() < PACKED_SECTIONS_MIN {
             return;
         }
         let writer_of = |manifest: &Manifest| (manifest.job, manifest.incarnation, manifest.attempt);

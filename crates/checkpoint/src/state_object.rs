@@ -10,7 +10,8 @@
 //!          · name of the table · payload
 //! ```
 //! The checksum is xxh3-128 over the rest of its section. A reference to a section repeats its checksum, rows
-//! and key groups, so that a wrong section is found, also when it is undamaged.
+//! and key groups, so that a wrong section is found, also when it is undamaged. Only a regrouped reference
+//! has key groups of its own.
 
 use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_128;
@@ -175,6 +176,7 @@ impl StateObjectWriter {
             rows: section.header.rows,
             first_key_group: section.header.first_key_group,
             last_key_group: section.header.last_key_group,
+            is_regrouped: false,
         };
         let sections = self.sections.into_iter().map(reference).collect();
         (bytes, start, sections)
@@ -196,8 +198,10 @@ pub fn open_section(reference: &SectionRef, bytes: Bytes, place: &str) -> Result
         return Err(CheckpointError::Torn { place: place.to_owned(), expected_bytes, actual_bytes });
     }
     let (header, payload) = read_section(bytes, Some(reference.checksum), place)?;
-    let actual = (header.rows, header.first_key_group, header.last_key_group);
-    if actual != (reference.rows, reference.first_key_group, reference.last_key_group) {
+    let has_its_groups = reference.is_regrouped
+        || (header.first_key_group, header.last_key_group)
+            == (reference.first_key_group, reference.last_key_group);
+    if header.rows != reference.rows || !has_its_groups {
         return Err(CheckpointError::Malformed {
             place: place.to_owned(),
             reason: format!("the section at byte {} is not the expected one", reference.offset),

@@ -38,10 +38,20 @@ fn tables(first: u32, last: u32, random: &mut SplitMix64) -> Vec<TableState> {
         rows: 3,
         first_key_group: first,
         last_key_group: last,
+        is_regrouped: false,
     };
     let checksum = 0xcd76_1113_58a1_0222_271e_7c4a_4789_2ce7;
     let (offset, length, rows) = (74, 57, 1);
-    let ends = SectionRef { object, offset, length, checksum, rows, first_key_group: 0, last_key_group: 0 };
+    let ends = SectionRef {
+        object,
+        offset,
+        length,
+        checksum,
+        rows,
+        first_key_group: 0,
+        last_key_group: 0,
+        ..window
+    };
     vec![
         TableState { name: "window".into(), version: 1, scope: TableScope::Keyed, sections: vec![window] },
         TableState { name: "ends".into(), version: 2, scope: TableScope::Shared, sections: vec![ends] },
@@ -193,6 +203,35 @@ async fn inline_state_is_read_without_the_store_and_verified() {
     section.object.inline = Some(damaged.into());
     assert_eq!(store.get_section(&section).await.expect_err("a bit is wrong").code(), "checkpoint-checksum");
     assert_eq!(store.read_count(), 0);
+}
+
+#[test]
+fn section_that_two_subtasks_name_needs_version_6_and_counts_once() {
+    let mut writer = StateObjectWriter::new();
+    let header = SectionHeader { table: "t~files".into(), rows: 1, first_key_group: 0, last_key_group: 127 };
+    writer.append(header, b"file").expect("the name is short");
+    let (bytes, sections) =
+        writer.finish(&layout::state_object(JOB, INCARNATION, TOKEN, &mut SplitMix64::new(6)));
+    let written = &sections[0];
+    assert_eq!(&written.regrouped(written.key_groups()), written);
+    let mut shared = manifest();
+    for (index, subtask) in (0..).zip(&mut shared.operators[1].subtasks) {
+        let own = written.regrouped(weir_core::KeyGroupRange::of_subtask(index, 2, 128));
+        let open = |section| weir_checkpoint::state_object::open_section(section, bytes.slice(16..), "x");
+        let unmarked = SectionRef { is_regrouped: false, ..own.clone() };
+        assert_eq!([open(&own).is_ok(), open(&unmarked).is_ok()], [true, false]);
+        let sections = vec![own.clone()];
+        subtask.tables.push(TableState {
+            name: "t~files".into(),
+            version: 1,
+            scope: TableScope::Keyed,
+            sections,
+        });
+    }
+    assert_eq!(shared.state_bytes(), manifest().state_bytes() + written.length);
+    let encoded = shared.encode().expect("it keeps the rules");
+    assert!(shared.needs_packing() && encoded.starts_with(b"weir-manifest 6 "));
+    assert_eq!(Manifest::decode(&encoded, "x").expect("it is whole").operators, shared.operators);
 }
 
 /// The checksum is right, as after a mistake of the writer.

@@ -7,7 +7,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use prost::Message;
 use tokio::sync::OnceCell;
-use weir_checkpoint::layout::locate;
+use weir_checkpoint::layout::{self, ObjectName, locate};
 use weir_checkpoint::{
     CheckpointError, CheckpointStore, Manifest, OperatorState, SectionRef, StoreOptions, TableScope,
     TableState,
@@ -17,7 +17,7 @@ use weir_graph::{JobPlan, OperatorKind, SubmittedJob};
 use weir_operator_api::{OperatorError, Result, SystemClock};
 use weir_operators::state_view::{self, StoredOperator, View};
 use weir_proto::{convert, v1};
-use weir_state::native::{FILES_SUFFIX, IncomingFiles, LAYERS_SUFFIX};
+use weir_state::native::{FILES_SUFFIX, IncomingFiles, LAYERS_SUFFIX, regrouped};
 use weir_state::packed::{self, PackedRows};
 
 use crate::{StateReader, listed, mismatch};
@@ -39,7 +39,14 @@ pub struct Snapshot {
 /// `missing` says what it means that an object does not exist.
 fn store_error(error: CheckpointError, path: &str, missing: &str) -> OperatorError {
     if matches!(error, CheckpointError::NotFound { .. }) {
-        let advice = "a job deletes a checkpoint when it has newer ones, and never a savepoint";
+        let job = match layout::parse(&locate(path).manifest) {
+            Some(ObjectName::Manifest { job, .. }) => job.to_string(),
+            _ => "JOB".to_owned(),
+        };
+        let advice = format!(
+            "a job deletes a checkpoint when it has newer ones, and never a savepoint: take one with `weir \
+             savepoint {job} DIRECTORY`, and read the path that it prints"
+        );
         return OperatorError::user(NOT_FOUND, format!("'{path}' {missing} ({advice})")).because(error);
     }
     let failed = OperatorError::user(error.code(), "the state cannot be read");
@@ -177,7 +184,11 @@ impl Snapshot {
     pub(crate) async fn rows(&self, section: &SectionRef) -> Result<Option<RecordBatch>> {
         let failed = |error| store_error(error, &self.path, "was deleted while it was read, or lacks a file");
         let payload = self.store.get_section(section).await.map_err(failed)?;
-        packed::read(&payload).and_then(|rows| rows.map(PackedRows::unpack).transpose()).map_err(|error| {
+        let unpack = |rows: PackedRows| match rows.unpack()? {
+            rows if section.is_regrouped => regrouped(&rows, section.key_groups()),
+            rows => Ok(rows),
+        };
+        packed::read(&payload).and_then(|rows| rows.map(unpack).transpose()).map_err(|error| {
             let message = format!("rows in '{}' of '{}' cannot be decoded", section.object.path, self.path);
             OperatorError::user("state-encoding", message).because(error)
         })

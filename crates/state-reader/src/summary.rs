@@ -8,7 +8,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use futures::TryStreamExt;
 use serde::Serialize;
-use weir_checkpoint::{CheckpointKind, OperatorState, SubtaskState};
+use weir_checkpoint::{CheckpointKind, OperatorState, SeenSections, SubtaskState};
 use weir_operator_api::{JsonRows, OperatorError, Result};
 use weir_operators::state_view::{STATE_BYTES, View};
 use weir_state::row_bytes;
@@ -130,7 +130,8 @@ impl Snapshot {
                 tables.push(self.table_summary(operator, Arc::new(view), top).await?);
             }
             let sections = operator.subtasks.iter().flat_map(SubtaskState::sections);
-            let stored_bytes: u64 = sections.map(|section| section.length).sum();
+            let mut seen = SeenSections::default();
+            let stored_bytes: u64 = sections.filter(|it| seen.is_new(it)).map(|section| section.length).sum();
             if stored_bytes > 0 || !tables.is_empty() {
                 let (uid, kind) = (operator.uid.to_string(), operator.kind.clone());
                 operators.push(OperatorSummary { uid, kind, stored_bytes, tables });

@@ -390,11 +390,11 @@ impl DiskRows {
             damage: linked.damage.clone(),
             ..*self
         };
-        if linked.key_groups == self.key_groups {
-            opened.database = Some(Database::new(store, Arc::clone(linked), &self.stores));
-        } else {
+        // Its files keep their counters also under other key groups, and so are not uploaded again.
+        opened.database = Some(Database::new(Arc::clone(&store), Arc::clone(linked), &self.stores));
+        if linked.key_groups != self.key_groups {
             let (old, own) = (format::rows_of(linked.key_groups), format::rows_of(self.key_groups));
-            store.ingest(&[old.start..own.start, own.end..old.end], &mut |_| Ok(()))?;
+            store.cut(&[old.start..own.start, own.end..old.end])?;
             opened.link(store)?;
             opened.reclaim();
         }

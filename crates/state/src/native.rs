@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! TABLE~files    the files of its generation
-//! TABLE~layers   a file `layers` with the numbers of its layers, and the ids of each but the oldest
+//! TABLE~layers   a file `layers` with the numbers of its layers, the ids of each but the oldest, and `plan`
 //! TABLE          the rows in memory. Those of a layer have the column `~id`, and its number as metadata
 //! ```
 //! The first two are *file tables*: each row is a part of a file. They belong to every subtask that gets one
@@ -13,18 +13,20 @@ use std::sync::{Arc, LazyLock};
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{UInt32Type, UInt64Type};
-use arrow_array::{ArrayRef, BinaryArray, RecordBatch, StringArray, UInt32Array, UInt64Array};
+use arrow_array::{ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringArray, UInt32Array, UInt64Array};
 use arrow_buffer::OffsetBuffer;
-use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
+use arrow_select::filter::filter_record_batch;
 use weir_core::KeyGroupRange;
 use weir_core::key_group::KEY_GROUP_COUNT_MAX;
 
-use crate::id_set::IdSet;
+use crate::layers::{Layer, StoredIds};
 use crate::state_table::{FrozenBatches, KEY_GROUP_COLUMN};
 use crate::{FrozenPiece, FrozenTable, Generation, Result, StateError};
 
 mod reader;
 
+pub use crate::layers::LayerRows;
 pub use reader::{IncomingFiles, IncomingLayers, LiveRows};
 
 /// How the name of the table with a generation ends.
@@ -32,9 +34,13 @@ pub const FILES_SUFFIX: &str = "~files";
 /// How the name of the table with layers ends.
 pub const LAYERS_SUFFIX: &str = "~layers";
 
+/// The lower bits of the number of a piece, which count the pieces of a subtask.
+const COUNTER_BITS: u32 = 47;
 const ID_COLUMN: &str = "~id";
 const LAYER_KEY: &str = "layer";
 const LAYER_LIST: &str = "layers";
+/// The file with the hash of the plan that the layers were written under. Release 0.2 wrote none.
+const LAYER_PLAN: &str = "plan";
 /// Bytes of a file in one row. The worker cuts sections between rows.
 const ROW_BYTES: usize = if cfg!(test) { 50 } else { 64 << 10 };
 
@@ -60,8 +66,8 @@ enum Form {
 
 /// A layer at a barrier.
 pub(crate) struct FrozenLayer {
-    pub(crate) number: u64,
-    pub(crate) ids: Arc<IdSet>,
+    pub(crate) layer: Layer,
+    pub(crate) stored_ids: Arc<StoredIds>,
     /// They have [ids](with_ids), and come once.
     pub(crate) rows: FrozenPiece,
 }
@@ -86,7 +92,44 @@ pub fn piece_of(rows: &RecordBatch) -> Option<u64> {
 
 /// The number of a piece. Subtasks, and the instances of an operator in one task, never give the same.
 pub(crate) fn piece_number(key_groups: KeyGroupRange, counter: u64) -> u64 {
-    (1 << 63) | (u64::from(key_groups.start) << 47) | counter
+    (1 << 63) | (u64::from(key_groups.start) << COUNTER_BITS) | counter
+}
+
+/// The number that a subtask with these key groups gives to the piece with the same counter.
+pub fn renumbered(number: u64, key_groups: KeyGroupRange) -> u64 {
+    piece_number(key_groups, counter_of(number))
+}
+
+/// The counter in the number of a piece.
+pub(crate) fn counter_of(number: u64) -> u64 {
+    number & ((1 << COUNTER_BITS) - 1)
+}
+
+/// Keyed rows as a subtask means them that names their section for other key groups, after a rescale. Files
+/// become its own, whole. Of other rows, only those of these key groups count, and their layer is
+/// [renumbered].
+///
+/// **Errors**: the rows do not begin with key groups.
+pub fn regrouped(rows: &RecordBatch, groups: KeyGroupRange) -> std::result::Result<RecordBatch, ArrowError> {
+    if rows.schema_ref().fields() == FILE_SCHEMA.fields() {
+        let mut columns = rows.columns().to_vec();
+        columns[0] = Arc::new(UInt32Array::from(vec![groups.start; rows.num_rows()]));
+        columns[1] = Arc::new(UInt32Array::from(vec![groups.end - 1; rows.num_rows()]));
+        return RecordBatch::try_new(rows.schema(), columns);
+    }
+    let written = rows.columns().first().and_then(|column| column.as_primitive_opt::<UInt32Type>());
+    let written =
+        written.ok_or_else(|| ArrowError::SchemaError("keyed rows lack their key groups".into()))?;
+    let is_named = BooleanArray::from_unary(written, |group| (groups.start..groups.end).contains(&group));
+    let mut rows = filter_record_batch(rows, &is_named)?;
+    if let Some(number) = layer_of(&rows) {
+        rows.schema_metadata_mut().insert(LAYER_KEY.to_owned(), renumbered(number, groups).to_string());
+    }
+    Ok(rows)
+}
+
+fn layer_of(rows: &RecordBatch) -> Option<u64> {
+    rows.schema_ref().metadata().get(LAYER_KEY)?.parse().ok()
 }
 
 pub(crate) fn incomplete(name: &str) -> StateError {
@@ -172,27 +215,41 @@ impl FrozenPiece {
 
 impl FrozenLayer {
     fn numbered_rows(&self) -> FrozenPiece {
-        let (rows, number) = (self.rows.clone(), self.number);
-        let mark = move |mut rows: RecordBatch| {
-            rows.schema_metadata_mut().insert(LAYER_KEY.to_owned(), number.to_string());
-            rows
+        let (rows, number, stored_ids) = (self.rows.clone(), self.layer.number, Arc::clone(&self.stored_ids));
+        let stored = move || -> FrozenBatches {
+            let stored_ids = Arc::clone(&stored_ids);
+            Box::new(rows.rows().map(move |rows| Ok(as_stored(rows?, number, &stored_ids)?)))
         };
-        FrozenPiece::NumberedBatches(
-            number,
-            Arc::new(move || Box::new(rows.rows().map(move |it| it.map(mark)))),
-        )
+        FrozenPiece::NumberedBatches(number, Arc::new(stored))
     }
 }
 
-fn layer_files(groups: KeyGroupRange, layers: &[FrozenLayer]) -> Vec<FrozenPiece> {
-    let file = |layer: &FrozenLayer| {
-        let (number, ids) = (layer.number, Arc::clone(&layer.ids));
-        let rows =
-            move || Ok(vec![chunk_rows(groups, Some(number), (&number.to_string(), 0), ids.encode())?]);
+/// Rows [with ids](with_ids) as the piece of a layer has them.
+fn as_stored(mut rows: RecordBatch, number: u64, stored_ids: &StoredIds) -> Result<RecordBatch> {
+    if stored_ids.restored_count() > 0 {
+        let ids = rows.column(rows.num_columns() - 1).as_primitive::<UInt32Type>().values();
+        let ids: Vec<u32> = ids.iter().map(|id| stored_ids.of(*id)).collect();
+        rows = with_ids(without_ids(rows), ids)?;
+    }
+    rows.schema_metadata_mut().insert(LAYER_KEY.to_owned(), number.to_string());
+    Ok(rows)
+}
+
+fn layer_files(groups: KeyGroupRange, layers: &[FrozenLayer], plan: u64) -> Vec<FrozenPiece> {
+    let file = |frozen: &FrozenLayer| {
+        let (layer, stored_ids) = (frozen.layer.clone(), Arc::clone(&frozen.stored_ids));
+        let number = layer.number;
+        let rows = move || {
+            let ids = layer.hidden_ids(&stored_ids).encode();
+            Ok(vec![chunk_rows(groups, Some(number), (&number.to_string(), 0), ids)?])
+        };
         FrozenPiece::Numbered(number, Arc::new(rows))
     };
-    let numbers: Vec<u8> = layers.iter().flat_map(|layer| layer.number.to_le_bytes()).collect();
-    let list = move || Ok(vec![chunk_rows(groups, None, (LAYER_LIST, 0), numbers.clone())?]);
+    let numbers: Vec<u8> = layers.iter().flat_map(|frozen| frozen.layer.number.to_le_bytes()).collect();
+    let list = move || {
+        let plan = chunk_rows(groups, None, (LAYER_PLAN, 0), plan.to_le_bytes().to_vec())?;
+        Ok(vec![chunk_rows(groups, None, (LAYER_LIST, 0), numbers.clone())?, plan])
+    };
     layers.iter().rev().skip(1).map(file).chain([FrozenPiece::Later(Arc::new(list))]).collect()
 }
 
@@ -212,7 +269,7 @@ impl FrozenTable {
                 Some(Form::Generation(generation)) => files.extend(generation.of_plan(plan).pieces()),
                 Some(Form::Layers(key_groups, layers)) => {
                     rows.extend(layers.iter().map(FrozenLayer::numbered_rows));
-                    lists.extend(layer_files(*key_groups, layers));
+                    lists.extend(layer_files(*key_groups, layers, plan));
                 }
                 None if Some(at) == rollback_at => {
                     point_at = Some(rows.len());

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use tokio::runtime::Handle;
@@ -18,10 +19,11 @@ use weir_checkpoint::{
 };
 use weir_core::{EventTime, KeyGroupRange, OperatorUid, SubtaskIndex};
 use weir_operator_api::SinkState;
-use weir_state::native::LiveRows;
+use weir_state::native::regrouped;
 use weir_state::packed::PackedRows;
 use weir_state::{StateScope, StateTable};
 
+use super::layers::TableLayers;
 use super::{encode, in_flight};
 use crate::error::{DEPLOY_INVALID, TaskError};
 use crate::input::in_flight::RestoredChannel;
@@ -102,7 +104,7 @@ pub struct KeyedSection {
     /// Where they are.
     pub section: SectionRef,
     /// Which of them count, if their table has layers.
-    pub live: Option<Arc<LiveRows>>,
+    pub live: Option<Arc<TableLayers>>,
 }
 
 /// The rows of such a section, as they wait for their operator.
@@ -117,17 +119,37 @@ impl FetchedSection {
     ///
     /// **Errors**: rows that were not packed by Weir, or whose layer is unknown.
     pub fn unpack(self) -> Result<(OperatorUid, StateTable), TaskError> {
-        let KeyedSection { operator, table, version, live, .. } = self.keyed;
-        let rows = encode::unpack(&table, self.rows, StateScope::Keyed, self.range);
+        let KeyedSection { operator, table, version, live, section } = &self.keyed;
+        let rows = encode::unpack(table, self.rows, StateScope::Keyed, self.range);
+        let rows = rows.and_then(|rows| as_named(table, rows, section));
         let rows = rows.map_err(|error| TaskError { operator: Some(operator.clone()), ..error })?;
-        let rows = rows.map(|rows| live.unwrap_or_default().of(rows)).transpose();
-        let rows = rows.map_err(|error| TaskError::of_operator(&operator, &error.into()))?;
-        Ok((operator, StateTable::new(table, version, StateScope::Keyed, rows.into_iter().collect())))
+        let layers = live.clone().unwrap_or_default();
+        let sifted = rows.map(|rows| layers.sift(&self.keyed, rows, self.range)).transpose();
+        let (rows, offered) =
+            sifted.map_err(|error| TaskError::of_operator(operator, &error.into()))?.unzip();
+        let table = StateTable::new(table.as_str(), *version, StateScope::Keyed, rows.into_iter().collect());
+        Ok((operator.clone(), StateTable { offered: offered.flatten(), ..table }))
     }
 
     /// Where the rows were.
     pub fn section(&self) -> &SectionRef {
         &self.keyed.section
+    }
+}
+
+/// The rows that a reference stands for, of those that its section has.
+fn as_named(
+    table: &str,
+    rows: Option<RecordBatch>,
+    section: &SectionRef,
+) -> Result<Option<RecordBatch>, TaskError> {
+    match rows {
+        Some(rows) if section.is_regrouped => {
+            let rows =
+                regrouped(&rows, section.key_groups()).map_err(|error| encode::encoding(table, &error))?;
+            Ok(Some(rows).filter(|rows| rows.num_rows() > 0))
+        }
+        rows => Ok(rows),
     }
 }
 
@@ -285,7 +307,7 @@ async fn fetch_operator(
                     async move {
                         let payload =
                             store.get_section(&section).await.map_err(|error| encode::of_store(&error))?;
-                        encode::read(&name, &payload, scope, range)
+                        as_named(&name, encode::read(&name, &payload, scope, range)?, &section)
                     }
                 })
                 .buffered(FETCHES)

@@ -4,7 +4,7 @@
 //! Rows with a number are written once, as long as their object is worth keeping. An object is not, when less
 //! than half of it is still referenced, or when there are many small ones. Then its pieces are written again,
 //! unless they are larger than the objects that this frees. So a checkpoint takes about twice its size at
-//! most, in few objects.
+//! most, in few objects. Objects from before a rescale are the exception: other subtasks name the rest.
 //!
 //! Small tables have no numbers, and are encoded at each barrier. Their object is not uploaded if the
 //! checkpoint before has one with the same bytes. Rows that lie in the manifest are encoded at each barrier
@@ -51,6 +51,12 @@ pub struct StoredState {
 impl StoredState {
     fn without_inline(mut self) -> Self {
         self.pieces.retain(|_, sections| !sections.iter().any(|section| section.object.is_inline()));
+        self
+    }
+
+    /// Without the pieces that a process of 0.2 could not read. They are written again.
+    pub fn without_regrouped(mut self) -> Self {
+        self.pieces.retain(|_, sections| !sections.iter().any(|section| section.is_regrouped));
         self
     }
 
@@ -128,8 +134,11 @@ impl CheckpointHistory {
         }
     }
 
-    /// The task has restored these pieces without giving their numbers another meaning.
-    pub fn restored(&mut self, checkpoint: CheckpointId, pieces: WrittenPieces) {
+    /// The task has restored these pieces without giving their numbers another meaning. They add to those
+    /// that it has restored of this checkpoint before.
+    pub fn restored(&mut self, checkpoint: CheckpointId, mut pieces: WrittenPieces) {
+        let before = self.restored.take().filter(|(before, _)| *before == checkpoint);
+        pieces.extend(before.into_iter().flat_map(|(_, before)| before));
         self.restored = Some((checkpoint, pieces)).filter(|(_, pieces)| !pieces.is_empty());
     }
 
@@ -153,7 +162,8 @@ fn worth_keeping<'a>(sections: impl Iterator<Item = &'a SectionRef>, full_bytes:
     let mut named: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for section in sections {
         let (live, length) = named.entry(&section.object.path).or_default();
-        *live += section.length;
+        // Writing its own part again would not free an object that other subtasks name too.
+        *live += if section.is_regrouped { section.object.length } else { section.length };
         *length = section.object.length;
     }
     named.retain(|_, (live, length)| *live * 2 >= *length);
@@ -177,7 +187,16 @@ mod tests {
     fn section(object: u64, object_length: u64, length: u64) -> SectionRef {
         let object =
             ObjectRef { path: format!("o{object}"), length: object_length, checksum: 0, inline: None };
-        SectionRef { object, offset: 0, length, checksum: 0, rows: 1, first_key_group: 0, last_key_group: 0 }
+        SectionRef {
+            object,
+            offset: 0,
+            length,
+            checksum: 0,
+            rows: 1,
+            first_key_group: 0,
+            last_key_group: 0,
+            is_regrouped: false,
+        }
     }
 
     fn key(number: u64) -> PieceKey {
@@ -249,6 +268,16 @@ mod tests {
         history.record(CheckpointId(1), pieces);
         let reusable = history.reusable(CheckpointId(1), FULL_BYTES, Duration::ZERO).pieces;
         assert_eq!([1, 2, 3, 10].map(|it| reusable.contains_key(&key(it))), [true, true, false, false]);
+    }
+
+    #[test]
+    fn object_that_other_subtasks_name_too_is_kept_for_a_small_part() {
+        let own = section(1, FULL_BYTES, 100);
+        let shared = section(2, FULL_BYTES, 100).regrouped(weir_core::KeyGroupRange { start: 4, end: 8 });
+        let mut history = CheckpointHistory::default();
+        history.record(CheckpointId(1), WrittenPieces::from([(key(1), vec![own]), (key(2), vec![shared])]));
+        let reusable = history.reusable(CheckpointId(1), FULL_BYTES, Duration::ZERO).pieces;
+        assert_eq!(Vec::from_iter(reusable.into_keys()), [key(2)]);
     }
 
     proptest! {

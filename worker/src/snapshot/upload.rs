@@ -68,7 +68,7 @@ pub struct TriggerOrder {
     pub base: CheckpointId,
     /// Whether all that may restore it can read the [native form](weir_state::native).
     pub may_be_native: bool,
-    /// Whether the coordinator reads task states of version 6.
+    /// Whether all processes read task states and manifests of version 6.
     pub may_be_packed: bool,
     /// A task that writes no more than this puts it into its answer. **Units**: bytes.
     pub inline_bytes_max: usize,
@@ -516,7 +516,9 @@ impl Checkpointing {
             Ok(lost) => history.lock().forget(&lost),
             Err(error) => tracing::warn!("cannot check that the store still has earlier state: {error}"),
         }
-        history.lock().reusable(order.base, inner.stores.buffers().object_bytes() as u64, order.arrived_at)
+        let full_bytes = inner.stores.buffers().object_bytes() as u64;
+        let known = history.lock().reusable(order.base, full_bytes, order.arrived_at);
+        if order.may_be_packed { known } else { known.without_regrouped() }
     }
 
     /// Unread sections as the checkpoint of this order can name them: a savepoint gets copies.

@@ -2,7 +2,7 @@
 //! rows are read.
 //!
 //! ```text
-//! layers        become the filter of their table's sections
+//! layers        become the filter of their table's sections; the table is offered to go on with them
 //! generations   are still on this worker, or are downloaded; each table is offered one
 //! the rest      generations that were not taken come as rows
 //! ```
@@ -14,13 +14,14 @@ use arrow_array::RecordBatch;
 use parking_lot::Mutex;
 use weir_checkpoint::SectionRef;
 use weir_core::{CheckpointId, OperatorUid};
-use weir_state::native::{FILES_SUFFIX, IncomingFiles, IncomingLayers, LAYERS_SUFFIX, piece_of};
+use weir_state::native::{FILES_SUFFIX, IncomingFiles, IncomingLayers, LAYERS_SUFFIX, piece_of, renumbered};
 use weir_state::{Generation, Offer, StateError, StateScope, StateStores, StateTable};
 
 use super::counters::TaskActivity;
 use super::runner::TaskRunner;
 use crate::error::TaskError;
 use crate::snapshot::copies::RestoredBytes;
+use crate::snapshot::layers::TableLayers;
 use crate::snapshot::pieces::unreadable;
 use crate::snapshot::plan_hash::OperatorHashes;
 use crate::snapshot::reuse::{CheckpointHistory, WrittenPieces};
@@ -91,26 +92,48 @@ impl FileTable {
     }
 }
 
+/// The pieces of a generation as the table that has taken it names them; none if no table has. After a
+/// rescale, several generations may have the same piece among `read`, each under its own key groups.
+fn taken_pieces(generation: &Generation, read: &WrittenPieces) -> WrittenPieces {
+    let mut taken = WrittenPieces::new();
+    let Some(groups) = generation.taken_for() else { return taken };
+    for ((operator, table, number), sections) in read {
+        for section in sections.iter().filter(|section| section.key_groups() == generation.key_groups()) {
+            let key = (operator.clone(), table.clone(), renumbered(*number, groups));
+            taken.entry(key).or_default().push(section.regrouped(groups));
+        }
+    }
+    taken
+}
+
 fn failed(operator: &OperatorUid, error: StateError) -> TaskError {
     TaskError::of_operator(operator, &error.into())
 }
 
 impl NativeRestore {
-    /// Takes the file tables out of `rows`. `left` are the generations that the worker has kept.
+    /// Takes the file tables out of `rows`. `left` are the generations that the worker has kept. Returns
+    /// the layers for [`NativeRestore::finish`].
     /// **Cancel safety**: the task can only be aborted afterwards.
     pub(super) async fn restore(
         &self,
         runner: &mut TaskRunner,
         rows: &mut KeyedRestore,
         left: Vec<KeptState>,
-    ) -> Result<(), TaskError> {
+    ) -> Result<Vec<Arc<TableLayers>>, TaskError> {
+        let mut all_layers = Vec::new();
         while let Some(mut table) = FileTable::take(rows, LAYERS_SUFFIX) {
             let mut layers = IncomingLayers::default();
             while let Some(batches) = table.read(runner).await? {
                 let added = batches.iter().try_for_each(|rows| layers.add(rows));
                 added.map_err(|error| failed(&table.operator, error))?;
             }
-            rows.sift(&table.operator, &table.of.name, layers.finish());
+            let live = match self.plans.get(&table.operator).filter(|_| self.can_name_objects) {
+                Some(plan) => layers.finish_for(rows.range(), *plan),
+                None => layers.finish(),
+            };
+            let layers = Arc::new(TableLayers::new(live));
+            rows.sift(&table.operator, &table.of.name, &layers);
+            all_layers.push(layers);
         }
         for (operator, table, generation) in self.offer_all(runner, rows, left).await? {
             tracing::info!(%operator, table = %table.name, "state that was on disk is restored row by row");
@@ -121,7 +144,13 @@ impl NativeRestore {
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
+        Ok(all_layers)
+    }
+
+    /// All rows of these layers are restored: later checkpoints may name those that their tables have taken.
+    pub(super) fn finish(&self, layers: &[Arc<TableLayers>]) {
+        let pieces = layers.iter().flat_map(|layers| layers.taken_pieces()).collect();
+        self.record.history.lock().restored(self.record.checkpoint, pieces);
     }
 
     /// Returns the generations that no table has taken.
@@ -132,6 +161,7 @@ impl NativeRestore {
         mut left: Vec<KeptState>,
     ) -> Result<Vec<(OperatorUid, StateTable, Generation)>, TaskError> {
         let (mut whole, mut untaken) = (Vec::new(), Vec::new());
+        let mut reusable = WrittenPieces::new();
         while let Some(mut table) = FileTable::take(rows, FILES_SUFFIX) {
             let all = table.sections.unread();
             let is_nameable = self.can_name_objects && table.sections.is_nameable();
@@ -143,6 +173,9 @@ impl NativeRestore {
             let FileTable { operator, name, of, pieces, .. } = table;
             let rest = generations.iter().filter(|generation| !generation.is_taken());
             untaken.extend(rest.map(|generation| (operator.clone(), of.clone(), generation.clone())));
+            let first = generations.first().filter(|_| self.can_name_objects);
+            let pieces = first.map(|first| taken_pieces(first, &pieces)).unwrap_or_default();
+            reusable.extend(pieces.clone());
             if let [only] = generations.as_slice()
                 && only.is_taken_whole()
                 && is_nameable
@@ -153,7 +186,7 @@ impl NativeRestore {
             }
         }
         let RestoreRecord { checkpoint, history, .. } = &self.record;
-        history.lock().restored(*checkpoint, whole.iter().flat_map(|kept| kept.pieces.clone()).collect());
+        history.lock().restored(*checkpoint, reusable);
         // The task may fail again before its first checkpoint.
         runner.points.written((*checkpoint, *checkpoint), whole);
         Ok(untaken)

@@ -39,6 +39,9 @@ use crate::task::chain::{Chain, NodeBody};
 use crate::task::native::{NativeRestore, RestoreRecord};
 use crate::task::runner::{SPILL_AGAIN, TaskRunner};
 
+#[path = "layers_tests.rs"]
+mod layers;
+
 const GROUPS: u32 = 12;
 const KEYS: Range<i64> = 0..400;
 
@@ -256,6 +259,76 @@ async fn next_job_refers_to_restored_files_only_if_it_inherits_them() {
         assert_eq!(sections(&first, "t~files").iter().any(is_shared), inherits_objects);
         let mut last = Subtask::new(&writer, 0, 1);
         last.restore(first, 1, Vec::new()).await;
+        last.assert_counts();
+    }
+}
+
+fn packed_order() -> TriggerOrder {
+    TriggerOrder { may_be_packed: true, ..order(true) }
+}
+
+/// A new subtask that has restored the checkpoint `base`, and its first own one.
+async fn rescaled(mut task: Subtask, base: u64, state: &TaskState) -> (Subtask, TaskState) {
+    task.record.checkpoint = CheckpointId(base);
+    task.restore(state.clone(), 1, Vec::new()).await;
+    let written = task.write(base + 1, task.freeze(), packed_order()).await;
+    let sent = written.expect("it is stored").state.encode().expect("it keeps the rules");
+    (task, TaskState::decode(&sent, "answer").expect("it is whole"))
+}
+
+/// Each subtask counts on between the rescales, so the files that it shares get outdated.
+#[tokio::test]
+async fn rescaled_subtasks_name_the_old_files_and_each_row_counts_once() {
+    for is_on_disk in [false, cfg!(feature = "rocksdb")] {
+        let (writer, directory) = store();
+        let stores = match is_on_disk {
+            true => StateStores::on_disk(directory.path().join("state"), 16 << 20),
+            false => StateStores::tiny(),
+        };
+        let subtask = |index, parallelism| {
+            Subtask::on(stores.clone(), &writer, KeyGroupRange::of_subtask(index, parallelism, GROUPS))
+        };
+        let first = subtask(0, 1);
+        first.count(KEYS);
+        first.table.lock().open().spill_all().expect("there is room");
+        let mut state = first.write(4, first.freeze(), order(true)).await.expect("it is stored").state;
+        for (count, parallelism) in (2i64..).zip([2, 4, 4, 3, 1, 2]) {
+            let base = 2 * count as u64;
+            let mut next = TaskState::default();
+            for index in 0..parallelism {
+                let (task, own) = rescaled(subtask(index, parallelism), base, &state).await;
+                if count == 2 {
+                    let old = sections(&state, "t~files").iter().max_by_key(|section| section.length);
+                    let named = old.expect("it has files").regrouped(task.context.key_groups);
+                    assert!(named.is_regrouped && sections(&own, "t~files").contains(&named));
+                }
+                let counts = task.count(KEYS);
+                assert!(counts.iter().all(|(_, found)| *found == count), "{counts:?} at {parallelism}");
+                task.table.lock().open().spill_all().expect("there is room");
+                let written =
+                    task.write(base + 2, task.freeze(), packed_order()).await.expect("it is stored");
+                next.operators.extend(written.state.operators);
+            }
+            state = next;
+        }
+    }
+}
+
+#[tokio::test]
+async fn shared_files_are_named_after_a_restart_and_written_again_for_an_older_process() {
+    let (writer, _directory) = store();
+    let [_, cut] = Subtask::new(&writer, 0, 1).play(order(true)).await;
+    let shared = |state: &TaskState| {
+        Vec::from_iter(sections(state, "t~files").iter().filter(|section| section.is_regrouped).cloned())
+    };
+    let (_, first) = rescaled(Subtask::new(&writer, 1, 4), 2, &cut.state).await;
+    let (task, restarted) = rescaled(Subtask::new(&writer, 1, 4), 3, &first).await;
+    assert!(!shared(&first).is_empty() && shared(&restarted) == shared(&first));
+    let beside_older = task.write(5, task.freeze(), order(true)).await.expect("it is stored").state;
+    assert!(is_native(&beside_older), "version 5 has no regrouped references");
+    for state in [restarted, beside_older] {
+        let mut last = Subtask::new(&writer, 1, 4);
+        last.restore(state, 1, Vec::new()).await;
         last.assert_counts();
     }
 }

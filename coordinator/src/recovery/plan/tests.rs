@@ -67,6 +67,7 @@ fn section(first: u32, last: u32, tag: u64) -> SectionRef {
         rows: 1,
         first_key_group: first,
         last_key_group: last,
+        is_regrouped: false,
     }
 }
 

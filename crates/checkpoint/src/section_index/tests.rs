@@ -42,6 +42,7 @@ fn new_sections(count: u64, subtask: u32, random: &mut SplitMix64) -> Vec<Sectio
             rows: 32,
             first_key_group: subtask * 4,
             last_key_group: subtask * 4 + 3,
+            is_regrouped: false,
         }));
     }
     sections

@@ -162,6 +162,12 @@ impl Generation {
         self.taken.get().is_some()
     }
 
+    /// The key groups of that table. Those of its files that the table keeps are the same pieces there, with
+    /// [other numbers](crate::native::renumbered).
+    pub fn taken_for(&self) -> Option<KeyGroupRange> {
+        self.taken.get().copied()
+    }
+
     /// Whether that table has the same key groups. Its pieces then keep their numbers.
     pub fn is_taken_whole(&self) -> bool {
         self.taken.get() == Some(&self.key_groups())

@@ -50,11 +50,35 @@ impl Stored {
         Stored { numbered, ..Stored::default() }
     }
 
-    /// The rows that were in memory.
-    pub(crate) fn live_rows(&self) -> Vec<RecordBatch> {
+    /// The same with the rows of the layers of `restored`, which its table has taken.
+    pub(crate) fn with_rows_of(mut self, restored: &Stored) -> Stored {
+        let rows = restored.numbered.clone().into_iter().filter(|((name, _), _)| !is_file_table(name));
+        self.numbered.extend(rows);
+        self
+    }
+
+    /// How many rows it has in pieces of layers that `base` has not.
+    pub(crate) fn new_row_count(&self, base: &Stored) -> usize {
+        let new = self.numbered.iter().filter(|(key, _)| !base.numbered.contains_key(*key));
+        let rows = new.filter(|((name, _), _)| !is_file_table(name)).flat_map(|(_, rows)| rows);
+        rows.map(RecordBatch::num_rows).sum()
+    }
+
+    fn incoming_layers(&self) -> IncomingLayers {
         let mut layers = IncomingLayers::default();
         self.layers.iter().for_each(|rows| layers.add(rows).expect("they are in order"));
-        let live = layers.finish();
+        layers
+    }
+
+    /// The rows that were in memory, for a subtask with the same key groups and plan.
+    pub(crate) fn offered_rows(&self, key_groups: KeyGroupRange) -> Vec<(RecordBatch, Option<LayerRows>)> {
+        let live = self.incoming_layers().finish_for(key_groups, 0);
+        self.rows.iter().map(|rows| live.offer(rows.clone()).expect("their layer is listed")).collect()
+    }
+
+    /// The rows that were in memory.
+    pub(crate) fn live_rows(&self) -> Vec<RecordBatch> {
+        let live = self.incoming_layers().finish();
         self.rows.iter().map(|rows| live.of(rows.clone()).expect("their layer is listed")).collect()
     }
 
@@ -95,4 +119,20 @@ fn rows_of_a_layer_need_the_ids_of_all_newer_ones() {
     };
     assert_eq!(live(&[&file("9", vec![1]), &list]), Some(vec![10, 12]));
     assert_eq!([live(&[&list]), live(&[])], [None, None]);
+}
+
+#[test]
+fn regrouped_files_change_their_owner_and_other_rows_are_dropped() {
+    let groups = KeyGroupRange { start: 2, end: 4 };
+    let file = |groups| chunk_rows(groups, Some(7), ("1.sst", 0), vec![9; 120]).expect("a file");
+    assert_eq!(regrouped(&file(ALL_GROUPS), groups).expect("it is keyed"), file(groups));
+    assert_eq!(
+        renumbered(piece_number(KeyGroupRange { start: 5, end: 9 }, 7), groups),
+        piece_number(groups, 7)
+    );
+    let rows = |groups: Vec<u32>| {
+        let column: ArrayRef = Arc::new(UInt32Array::from(groups));
+        RecordBatch::try_from_iter([(KEY_GROUP_COLUMN, column)]).expect("one column")
+    };
+    assert_eq!(regrouped(&rows(vec![4, 3, 1, 2]), groups).expect("they are keyed"), rows(vec![3, 2]));
 }

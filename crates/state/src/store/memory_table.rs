@@ -33,7 +33,8 @@ impl MemoryDisk {
     }
 }
 
-/// Files by number. Each has keys and values in turn, each after its length.
+/// Files by number. Each has keys and values in turn, each after its length. The value of an empty key is a
+/// range that was cut, as one such entry.
 #[derive(Clone)]
 pub(super) struct MemoryFiles {
     files: BTreeMap<u64, Arc<Vec<u8>>>,
@@ -69,9 +70,25 @@ fn read_entries(mut file: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     std::iter::from_fn(move || Some((next()?, next()?)))
 }
 
+fn apply(file: &[u8], entries: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
+    for (key, value) in read_entries(file) {
+        if key.is_empty() {
+            for (start, end) in read_entries(&value) {
+                entries.retain(|key, _| *key < start || *key >= end);
+            }
+        } else {
+            entries.insert(key, value);
+        }
+    }
+}
+
 impl MemoryFiles {
     pub(super) fn new(disk: &Arc<MemoryDisk>) -> Self {
         MemoryFiles { files: BTreeMap::new(), disk: Arc::clone(disk) }
+    }
+
+    fn next_number(&self) -> u64 {
+        self.files.last_key_value().map_or(0, |(last, _)| last + 1)
     }
 
     fn size_bytes(&self) -> u64 {
@@ -102,7 +119,7 @@ impl TableFiles for MemoryFiles {
 
     fn read(&self) -> Result<Arc<dyn TableStore>> {
         let mut entries = BTreeMap::new();
-        self.files.values().for_each(|file| entries.extend(read_entries(file)));
+        self.files.values().for_each(|file| apply(file, &mut entries));
         self.disk.bytes.fetch_add(self.size_bytes(), Relaxed);
         Ok(Arc::new(MemoryTable(Mutex::new(Contents { files: self.clone(), entries, horizon: i64::MIN }))))
     }
@@ -126,7 +143,7 @@ impl TableStore for MemoryTable {
         files.disk.check_room()?;
         deleted.iter().for_each(|range| entries.retain(|key, _| !range.contains(key)));
         entries.extend(read_entries(&file));
-        let number = files.files.last_key_value().map_or(0, |(last, _)| last + 1);
+        let number = files.next_number();
         if !deleted.is_empty() || mix(number + file.len() as u64).is_multiple_of(WRITES_PER_COMPACTION) {
             entries.retain(|_, value| split_expiry(value).0 >= *horizon);
             files.disk.bytes.fetch_sub(files.size_bytes(), Relaxed);
@@ -136,6 +153,20 @@ impl TableStore for MemoryTable {
         }
         files.disk.bytes.fetch_add(file.len() as u64, Relaxed);
         files.files.insert(number, Arc::new(file));
+        Ok(())
+    }
+
+    fn cut(&self, ranges: &[KeyRange]) -> Result<()> {
+        let mut bounds = Vec::new();
+        ranges.iter().for_each(|range| write_entry(&mut bounds, &range.start, &range.end));
+        let mut file = Vec::new();
+        write_entry(&mut file, &[], &bounds);
+        let mut contents = self.0.lock();
+        let Contents { files, entries, .. } = &mut *contents;
+        files.disk.check_room()?;
+        apply(&file, entries);
+        files.disk.bytes.fetch_add(file.len() as u64, Relaxed);
+        files.files.insert(files.next_number(), Arc::new(file));
         Ok(())
     }
 

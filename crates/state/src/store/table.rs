@@ -32,6 +32,12 @@ pub trait TableStore: Send + Sync {
     /// ascend, because each step back begins another file. Of equal keys the last wins.
     fn ingest(&self, deleted: &[KeyRange], fill: &mut dyn FnMut(&mut Put<'_>) -> Result<()>) -> Result<()>;
 
+    /// Deletes ranges whose ends are no keys, and rewrites no file for that. After an error the store is of
+    /// no use: it may show outdated entries there.
+    fn cut(&self, ranges: &[KeyRange]) -> Result<()> {
+        self.ingest(ranges, &mut |_| Ok(()))
+    }
+
     /// Calls `found` with the place and the value of each of these ascending keys that has one.
     fn get(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<()>;
 

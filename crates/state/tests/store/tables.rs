@@ -133,6 +133,54 @@ fn files_with_other_names_are_refused() {
     }
 }
 
+/// After a rescale from 1 to 4, the room of the other key groups is not worth an upload.
+#[test]
+fn cut_hides_rows_for_good_and_rewrites_no_file() -> Result<()> {
+    let row = |group: u8, number: u32| {
+        let noise = (0..32).flat_map(|word| mix(u64::from(number) * 32 + word).to_le_bytes());
+        ([&[0, group][..], &number.to_be_bytes()].concat(), value(FOREVER, &Vec::from_iter(noise)))
+    };
+    let rows = Vec::from_iter((0..8000).map(|number| row((number / 2000) as u8, number)));
+    for (name, store, _directory) in stores() {
+        let table = store.table_files().open()?;
+        ingest(&*table, &[], &rows)?;
+        let before = table.link()?;
+        let table = before.open()?;
+        table.cut(&[vec![0, 0]..vec![0, 1], vec![0, 2]..vec![0, 4]])?;
+        for _ in 0..60 {
+            assert!(!table.reclaim(&(vec![0, 1]..vec![0, 2])), "{name}");
+            std::thread::park_timeout(std::time::Duration::from_millis(5));
+        }
+        let after = table.link()?;
+        let new = after.list().into_iter().filter(|file| !before.list().contains(file));
+        assert!(new.map(|(_, length)| length).sum::<u64>() < 20_000, "{name}");
+        // A later scale-down brings the key group back.
+        let table = copy(&*after, &*store)?.open()?;
+        ingest(&*table, &[], &[row(0, 7)])?;
+        let expected = Model::from_iter(rows[2000..4000].iter().cloned().chain([row(0, 7)]));
+        assert!(contents(&*table)? == expected, "{name}");
+    }
+    Ok(())
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn cut_drops_files_of_other_key_groups_and_uncovers_no_older_row() -> Result<()> {
+    let (_, store, _directory) = stores().pop().expect("the last is RocksDB");
+    let table = store.table_files().open()?;
+    let row = |group: u8, version: u8| (vec![0, group, 1], value(FOREVER, &[version]));
+    ingest(&*table, &[], &[row(0, 1), row(1, 1)])?;
+    // The step back begins a second file, which has only the other group.
+    ingest(&*table, &[], &[row(0, 2), row(1, 2), row(1, 3)])?;
+    let before = table.link()?;
+    table.cut(std::slice::from_ref(&(vec![0, 1]..vec![0, 2])))?;
+    let after = table.link()?.list();
+    let is_dropped = |file: &&(String, u64)| file.0.ends_with(".sst") && !after.contains(file);
+    assert_eq!(before.list().iter().filter(is_dropped).count(), 1);
+    assert_eq!(contents(&*table)?, Model::from([row(0, 2)]));
+    Ok(())
+}
+
 #[cfg(feature = "rocksdb")]
 #[test]
 fn quiet_table_frees_expired_rows_and_those_of_other_key_groups() -> Result<()> {
@@ -143,7 +191,7 @@ fn quiet_table_frees_expired_rows_and_those_of_other_key_groups() -> Result<()> 
         (key, value(i64::from(number % 1000), &Vec::from_iter(noise)))
     };
     let rows = Vec::from_iter((0..8000).map(row));
-    for (horizon, group_count) in [(750, 8), (0, 2)] {
+    for (horizon, group_count) in [(750, 8), (0, 1)] {
         let table = store.table_files().open()?;
         let size = || table.link().map(|files| files.list().iter().map(|(_, bytes)| bytes).sum::<u64>());
         let own = vec![0, 0]..vec![0, group_count];
@@ -157,7 +205,7 @@ fn quiet_table_frees_expired_rows_and_those_of_other_key_groups() -> Result<()> 
             table.reclaim(&own)
         });
         assert!(has_shrunk && size()? < size_before / 3, "{} of {size_before} bytes", size()?);
-        assert_eq!(contents(&*table)?.len(), 2000);
+        assert_eq!(contents(&*table)?.len(), usize::from(group_count) * (1000 - horizon as usize));
     }
     Ok(())
 }

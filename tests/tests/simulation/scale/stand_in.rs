@@ -304,6 +304,7 @@ impl Attempt {
                 rows: 1,
                 first_key_group,
                 last_key_group,
+                is_regrouped: false,
             };
             TableState { name: name.to_owned(), version: 1, scope, sections: vec![section] }
         };

@@ -13,8 +13,11 @@ use crate::store::table::{KeyRange, split_expiry};
 
 /// A smaller table is left to ordinary compactions. **Units**: bytes.
 const TABLE_BYTES_MIN: u64 = 1 << 20;
-/// A table is rewritten if more than one part in this many is garbage.
+/// A table is rewritten if more than one part in this many has expired.
 const GARBAGE_PART: usize = 3;
+/// It is also rewritten if other key groups take so many times the room of its own. Until then their rows
+/// cost only local disk and the time of a restore, while a rewritten table must be uploaded.
+const FOREIGN_TIMES_MAX: u64 = 5;
 /// A sample has from so many expiries to twice as many, if the table has enough rows.
 const SAMPLE_ROWS: usize = 1024;
 /// Each key of a row begins with its key group, and lies before the timers.
@@ -90,8 +93,9 @@ fn examine(db: &DB, rows: &KeyRange, horizon: i64, is_closing: &AtomicBool) -> E
     // A rescale leaves the rows of other key groups in the files.
     let foreign_ranges = [Range::new(&[], &rows.start), Range::new(&rows.end, &ROWS_END)];
     let foreign_bytes: u64 = db.get_approximate_sizes(&foreign_ranges).into_iter().sum();
-    let has_compacted = expired_count > expiries.len() / GARBAGE_PART
-        || foreign_bytes > table_bytes(db) / GARBAGE_PART as u64;
+    let own_bytes = table_bytes(db).saturating_sub(foreign_bytes);
+    let has_compacted =
+        expired_count > expiries.len() / GARBAGE_PART || foreign_bytes > FOREIGN_TIMES_MAX * own_bytes;
     if has_compacted {
         compact(db, is_closing);
         expiries.drain(..expired_count);

@@ -217,6 +217,14 @@ impl TableStore for RocksTable {
         super::ingestion::ingest(&self.db, &self.directory.path, &files.paths)
     }
 
+    fn cut(&self, ranges: &[KeyRange]) -> Result<()> {
+        // Dropping a file uncovers the older entries below it, so the deletions must come after that.
+        for range in ranges.iter().filter(|range| !range.is_empty()) {
+            self.db.delete_file_in_range(&range.start, &range.end).map_err(self.directory.failed("write"))?;
+        }
+        self.ingest(ranges, &mut |_| Ok(()))
+    }
+
     fn get(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<()> {
         let column = self.db.cf_handle(COLUMN).expect("the database was opened with it");
         let values =
