@@ -4,6 +4,7 @@
 
 pub mod create;
 pub mod planted;
+pub mod retimed_output;
 pub mod rewind;
 pub mod state_view;
 

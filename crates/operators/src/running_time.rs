@@ -16,11 +16,13 @@ use arrow_array::types::{Int64Type, UInt32Type};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::DataType;
 use weir_core::batch::with_event_time;
-use weir_core::{Batch, Clock, EventTime, KeyGroupRange, OutputTag};
+use weir_core::{Batch, Clock, EventTime, KeyGroupRange};
 use weir_operator_api::capability::{Deferring, Request};
-use weir_operator_api::{BadRecord, Operator, OperatorContext, Output, Progress, Result, SplitEvent};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::{FrozenTable, StateTable};
+
+use crate::retimed_output::{RetimedOutput, Timing};
 
 /// How often the clock moves while no rows come. It also moves before each batch, so this only frees memory.
 const TICK: Duration = Duration::from_secs(1);
@@ -74,7 +76,7 @@ impl RunningTime {
         self.now = EventTime(self.now.0.saturating_add_unsigned(elapsed_us));
         // The rest of a microsecond counts next time.
         self.ticked_at = Some(moment - (elapsed - Duration::from_micros(elapsed_us)));
-        let progress = self.inner.on_watermark(self.now, &mut TickOutput { out, tick: &tick })?;
+        let progress = self.inner.on_watermark(self.now, &mut RetimedOutput { out, timing: &tick })?;
         self.follow_tick(tick, progress, out)
     }
 
@@ -127,7 +129,7 @@ impl Operator for RunningTime {
 
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
         let Some(tick) = self.tick.take() else { return self.inner.resume(out) };
-        let progress = self.inner.resume(&mut TickOutput { out, tick: &tick })?;
+        let progress = self.inner.resume(&mut RetimedOutput { out, timing: &tick })?;
         self.follow_tick(tick, progress, out)
     }
 
@@ -189,6 +191,10 @@ impl Operator for RunningTime {
         self.inner.state_bytes()
     }
 
+    fn self_counted_bytes(&self) -> usize {
+        self.inner.self_counted_bytes()
+    }
+
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
         match request {
             // They would date the rows of a join by event time.
@@ -212,37 +218,12 @@ impl Deferring for RunningTime {
     }
 }
 
-/// Passes on all that the operator emits during a tick, except the running time.
-struct TickOutput<'a> {
-    out: &'a mut dyn Output,
-    tick: &'a Tick,
-}
-
-impl Output for TickOutput<'_> {
-    fn emit_to(&mut self, tag: OutputTag, batch: Batch) {
-        self.out.emit_to(tag, batch);
-    }
-
-    fn bad(&mut self, bad: Vec<BadRecord>) {
-        self.out.bad(bad);
-    }
-
-    fn is_connected(&self, tag: OutputTag) -> bool {
-        self.out.is_connected(tag)
-    }
-
-    fn watermark(&mut self, _running_time: EventTime) {
-        if let Tick::Watermark(watermark) = self.tick {
-            self.out.watermark(*watermark);
+/// No later operator hears of the running time.
+impl Timing for &Tick {
+    fn watermark(&mut self, _running_time: EventTime, out: &mut dyn Output) {
+        if let Tick::Watermark(watermark) = **self {
+            out.watermark(watermark);
         }
-    }
-
-    fn idle(&mut self, is_idle: bool) {
-        self.out.idle(is_idle);
-    }
-
-    fn split(&mut self, event: SplitEvent) {
-        self.out.split(event);
     }
 }
 

@@ -19,10 +19,8 @@ use weir_operator_api::capability::{
     AsyncResume, Coordinated, Deferring, InputWatermarks, Request, RowKeeper,
 };
 use weir_operator_api::metrics::GaugeName;
-use weir_operator_api::{
-    BadRecord, Gauges, Operator, OperatorContext, OperatorError, Output, OutputTag, Progress, Result,
-    SplitEvent,
-};
+use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result};
+use weir_operators::retimed_output::{RetimedOutput, Timing};
 use weir_state::{FrozenPiece, FrozenTable, StateScope, StateTable};
 
 use crate::snapshot::encode::own_rows;
@@ -174,7 +172,8 @@ impl Operator for Ranges {
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
         while let Some((index, call)) = self.calls.pop_front() {
             let operator = &mut self.instances[index].operator;
-            let out = &mut InstanceOutput { index, said: &mut self.said, out: &mut *out };
+            let timing = InstanceTiming { index, said: &mut self.said };
+            let out = &mut RetimedOutput { out: &mut *out, timing };
             let progress = match call {
                 Call::Rows(input, batch) => operator.process(input, batch, out),
                 Call::Watermark(watermark) => operator.on_watermark(watermark, out),
@@ -200,7 +199,8 @@ impl Operator for Ranges {
 
     fn on_idle(&mut self, is_idle: bool, out: &mut dyn Output) -> Result<()> {
         for (index, instance) in self.instances.iter_mut().enumerate() {
-            let out = &mut InstanceOutput { index, said: &mut self.said, out: &mut *out };
+            let timing = InstanceTiming { index, said: &mut self.said };
+            let out = &mut RetimedOutput { out: &mut *out, timing };
             instance.operator.on_idle(is_idle, out)?;
         }
         Ok(())
@@ -267,6 +267,10 @@ impl Operator for Ranges {
 
     fn state_bytes(&self) -> usize {
         self.instances.iter().map(|instance| instance.operator.state_bytes()).sum()
+    }
+
+    fn self_counted_bytes(&self) -> usize {
+        self.instances.iter().map(|instance| instance.operator.self_counted_bytes()).sum()
     }
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
@@ -354,42 +358,25 @@ fn rows_of(table: &StateTable, range: KeyGroupRange) -> Result<StateTable> {
     Ok(StateTable::new(&table.name, table.version, table.scope, batches))
 }
 
-/// The output of one instance. The operator has the least watermark of all, and is idle when all are.
-struct InstanceOutput<'a> {
+/// The time of one instance. The operator has the least watermark of all, and is idle when all are.
+struct InstanceTiming<'a> {
     index: usize,
     said: &'a mut [Said],
-    out: &'a mut dyn Output,
 }
 
-impl Output for InstanceOutput<'_> {
-    fn emit_to(&mut self, tag: OutputTag, batch: Batch) {
-        self.out.emit_to(tag, batch);
-    }
-
-    fn bad(&mut self, bad: Vec<BadRecord>) {
-        self.out.bad(bad);
-    }
-
-    fn is_connected(&self, tag: OutputTag) -> bool {
-        self.out.is_connected(tag)
-    }
-
-    fn watermark(&mut self, watermark: EventTime) {
+impl Timing for InstanceTiming<'_> {
+    fn watermark(&mut self, watermark: EventTime, out: &mut dyn Output) {
         let least = |said: &[Said]| said.iter().map(|said| said.watermark).min().unwrap_or(watermark);
         let before = least(self.said);
         self.said[self.index].watermark = watermark.max(self.said[self.index].watermark);
         if least(self.said) > before {
-            self.out.watermark(least(self.said));
+            out.watermark(least(self.said));
         }
     }
 
-    fn idle(&mut self, is_idle: bool) {
+    fn idle(&mut self, is_idle: bool, out: &mut dyn Output) {
         self.said[self.index].is_idle = is_idle;
-        self.out.idle(self.said.iter().all(|said| said.is_idle));
-    }
-
-    fn split(&mut self, event: SplitEvent) {
-        self.out.split(event);
+        out.idle(self.said.iter().all(|said| said.is_idle));
     }
 }
 

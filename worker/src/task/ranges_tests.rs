@@ -1,6 +1,6 @@
 //! A sliding window in ranges of key groups, against subtasks that run on undisturbed.
 
-use weir_core::Value;
+use weir_core::{OutputTag, Value};
 use weir_graph::Phase;
 use weir_graph::plan::PlannedRole;
 use weir_testkit::{RestoreCheck, RowDistribution, Runner, context, events, micros, print_rows, schema};
