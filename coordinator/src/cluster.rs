@@ -46,8 +46,8 @@ struct State {
     ledger: SlotLedger,
     awaiting: BTreeMap<JobId, oneshot::Sender<Vec<WorkerLink>>>,
     looked_at: Option<Duration>,
-    /// Whether every other coordinator has said that it does not run the release before.
-    has_current_peers: bool,
+    peer_versions: releases::PeerVersions,
+    has_older_site: bool,
     cordons: Cordons,
     incidents: Incidents,
     rollout: Rollout,

@@ -134,28 +134,33 @@ pub(crate) async fn check_versions(
 ) -> Result<(), CoordinatorError> {
     let mut others = replication.peers.clone();
     others.remove(&replication.id);
-    for (who, version) in versions(others, network, clock).await {
+    for (id, version) in versions(others, network, clock).await {
         // The first version that took part says nothing.
         if !version.is_empty() {
-            let checked = version::check(&who, &version);
+            let checked = version::check(&name_of(id), &version);
             checked.map_err(|error| CoordinatorError::Peers { reason: error.to_string() })?;
         }
     }
     Ok(())
 }
 
-/// The names and versions of the coordinators at these addresses, as far as they answer.
+/// A coordinator as messages name it.
+pub(crate) fn name_of(id: MemberId) -> String {
+    format!("coordinator {}", id % NUMBERS)
+}
+
+/// The versions of the coordinators at these addresses, as far as they answer.
 pub(crate) async fn versions(
     addresses: BTreeMap<MemberId, String>,
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
-) -> Vec<(String, String)> {
+) -> BTreeMap<MemberId, String> {
     let answers = addresses.into_iter().map(|(id, address)| async move {
         let details = tokio::select! {
             (_, details) = leader::ask(address, network) => details.ok(),
             () = clock.sleep(VERSION_TIMEOUT) => None,
         };
-        details.map(|details| (format!("coordinator {}", id % NUMBERS), details.version))
+        details.map(|details| (id, details.version))
     });
     futures::future::join_all(answers).await.into_iter().flatten().collect()
 }

@@ -15,7 +15,7 @@ use super::succession::{Rejection, Succession, examine_revision};
 use crate::job::failure;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::{CoordinatorContext, JobMessage};
-use crate::job::older_process::all_read_packed;
+use crate::job::older_process::older_process;
 use crate::job::orders::TakenCheckpoint;
 use crate::job::submit::PreparedJob;
 use crate::job::table::NotAdmitted;
@@ -190,7 +190,7 @@ impl Driver {
             // A leader of 0.2 would delete the objects with their checkpoint.
             point.inherits_objects = book.passes_on(&origin.store, &origin.manifest)
                 && point.store.is_empty()
-                && all_read_packed(&self.context);
+                && older_process(&self.context).is_none();
         }
         job.splits = enumerate(&job.plan, &judgement.known, &self.context.listing()).await?;
         job.risks = judgement.risks;

@@ -6,7 +6,7 @@ use weir_proto::v1;
 
 use crate::cluster::new_settings::new_fields;
 use crate::job::master::CoordinatorContext;
-use crate::job::older_process::older_process;
+use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::submit::{for_older_processes, whole_job};
 
 /// The job as the release before planned its script, with a warning, if the cluster has an older process.
@@ -18,7 +18,9 @@ pub(super) async fn fitted(
     if earlier == graph {
         return (graph, Vec::new());
     }
-    let Some((who, version)) = older_process(context).await else { return (graph, Vec::new()) };
+    let Some(OlderProcess::Active { who, version }) = older_process_now(context).await else {
+        return (graph, Vec::new());
+    };
     let reason = format!(
         "{who} has version {version}, so the job runs as that release planned it. It may lose digits of a \
          variance, keep the microseconds of looked-up times and the blanks of compared char(n) columns, and \
@@ -36,7 +38,9 @@ pub(super) async fn problems(graph: &v1::JobGraph, context: &CoordinatorContext)
     if found.is_empty() {
         return Vec::new();
     }
-    let Some((who, version)) = older_process(context).await else { return Vec::new() };
+    let Some(OlderProcess::Active { who, version }) = older_process_now(context).await else {
+        return Vec::new();
+    };
     let reason = format!(
         "the job needs this setting, which {who} does not know in version {version}: finish the upgrade to \
          {}, then submit the job again",

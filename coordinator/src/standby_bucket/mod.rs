@@ -62,6 +62,8 @@ impl From<Vec<Problem>> for Trouble {
 pub(crate) struct Bucket {
     /// The name of this site.
     pub(crate) site: String,
+    /// Whether another site may run the release before. A standby only reads, so the bucket cannot tell.
+    pub(crate) has_older_site: bool,
     pub(crate) store: Arc<dyn CheckpointStore>,
     /// The same with a short deadline, and with connections that no upload takes.
     quick: Arc<dyn CheckpointStore>,
@@ -89,12 +91,13 @@ impl Bucket {
             let opened = weir_checkpoint::open(&settings.url, &options, Arc::clone(clock), random);
             opened.map_err(|error| wrong(report(&error)))
         };
-        Ok(Some(Bucket::new(&settings.site, open(BULK_TIMEOUT)?, open(QUICK_DEADLINE)?)))
+        let bucket = Bucket::new(&settings.site, open(BULK_TIMEOUT)?, open(QUICK_DEADLINE)?);
+        Ok(Some(Bucket { has_older_site: settings.has_older_site, ..bucket }))
     }
 
     fn new(site: &str, store: Arc<dyn CheckpointStore>, quick: Arc<dyn CheckpointStore>) -> Bucket {
         let memory = Arc::new(Semaphore::new(inventory::IN_FLIGHT_BYTES_MAX as usize));
-        Bucket { site: site.to_owned(), store, quick, memory }
+        Bucket { site: site.to_owned(), has_older_site: true, store, quick, memory }
     }
 
     /// Tries all operations, among them the create-if-absent on which claims rest.

@@ -15,6 +15,7 @@ const SITE_BYTES_MAX: usize = 63;
 pub(super) struct Settings {
     pub(super) site: String,
     pub(super) url: String,
+    pub(super) has_older_site: bool,
     pub(super) options: StoreOptions,
 }
 
@@ -25,9 +26,14 @@ pub(super) fn read(mut environment: BTreeMap<String, String>) -> Result<Option<S
         return Ok(None);
     }
     let (site, url) = (keys.remove("site").unwrap_or_default(), keys.remove("dir").unwrap_or_default());
+    let has_older_site = match keys.remove("oldest-release").as_deref() {
+        None | Some("0.2") => true,
+        Some("0.3") => false,
+        Some(other) => return Err(format!("oldest-release is 0.2 or 0.3, not '{other}'")),
+    };
     if let Some(key) = keys.keys().find(|key| !weir_core::buckets::is_store_key(key)) {
         return Err(format!(
-            "there is no key '{key}': it takes site, dir and the keys of stores, such as s3.*"
+            "there is no key '{key}': it takes site, dir, oldest-release and the keys of stores, such as s3.*"
         ));
     }
     let is_plain = site.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
@@ -48,7 +54,7 @@ pub(super) fn read(mut environment: BTreeMap<String, String>) -> Result<Option<S
     environment.retain(|name, _| own.is_empty() || !is_of_aws(name));
     let environment = S3Environment::of(environment.into_iter().chain(own));
     let options = StoreOptions::from_config(&keys).map_err(|error| report(&error))?;
-    Ok(Some(Settings { site, url, options: StoreOptions { environment, ..options } }))
+    Ok(Some(Settings { site, url, has_older_site, options: StoreOptions { environment, ..options } }))
 }
 
 #[cfg(test)]
@@ -77,6 +83,7 @@ mod tests {
             ("dir=/copies", "site=NAME"),
             ("site=a b;dir=/copies", "site=NAME"),
             ("site=a;dir=copies", "absolute directory"),
+            ("site=a;dir=/copies;oldest-release=3", "0.2 or 0.3"),
             ("site=a;bucket=copies", "no key 'bucket'"),
             ("site=a;dir=/copies;s3.endpont=x", "s3.endpont"),
         ] {

@@ -40,7 +40,7 @@ pub(crate) struct Site {
 impl Site {
     /// With the directory `copies` as its standby bucket.
     pub(crate) fn new(name: &str, here: &Path) -> Site {
-        let standby = format!("site={name};dir={}/copies", here.display());
+        let standby = format!("site={name};dir={}/copies;oldest-release=0.3", here.display());
         Site::with(&[("WEIR_STANDBY", &standby), ("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1")], here)
     }
 
@@ -156,6 +156,23 @@ fn job_moves_to_the_standby_and_back_with_each_row_once() {
     west.refuses("standby promote --yes", "has no jobs");
     east.says("apply -f orders.yaml", "Revision 1 runs");
     east.says("standby status --wait 30s", "orders");
+}
+
+#[test]
+fn copies_are_for_the_release_before_until_all_sites_are_said_to_be_upgraded() {
+    let copied_version = |keys: &str| {
+        let here = TempDir::new().unwrap();
+        let standby = format!("site=east;dir={}/copies{keys}", here.path().display());
+        let east = Site::with(&[("WEIR_STANDBY", &standby)], here.path());
+        east.says("apply -f orders.yaml", "Revision 1 runs");
+        east.publishes_more();
+        east.suspend_and_copy();
+        let newest = east.files("copies/copies").into_iter().max().unwrap();
+        let copy = String::from_utf8_lossy(&fs::read(newest).unwrap()).into_owned();
+        copy.split_once("weir-manifest ").unwrap().1[..1].parse::<u32>().unwrap()
+    };
+    assert!(copied_version("") <= 5);
+    assert_eq!(copied_version(";oldest-release=0.3"), 6);
 }
 
 #[test]

@@ -32,7 +32,7 @@ use crate::checkpoint::trigger::{DueCheckpoint, inline_bytes_max, may_overtake};
 use crate::job::background::{BackgroundResult, Continuation};
 use crate::job::checkpointing::CheckpointPhase;
 use crate::job::lifecycle::{Event, Stage};
-use crate::job::older_process::all_read_packed;
+use crate::job::older_process::older_process;
 use crate::job::orders::{CheckpointRequest, TakenCheckpoint};
 use crate::job::state::TaskKey;
 use crate::job::submit::{RestorePoint, detached_snapshots};
@@ -115,7 +115,7 @@ impl Master {
         let tasks: Vec<TaskKey> = self.lifecycle.tasks().map(|(task, _)| task).collect();
         let pending = PendingCheckpoint::new(checkpoint, tasks, self.attempt.finals().clone(), deadline);
         let snapshots = detached_snapshots(self.restore.manifest(), &self.job.plan, &self.context.registry);
-        let may_be_packed = all_read_packed(&self.context);
+        let may_be_packed = older_process(&self.context).is_none();
         // Older releases read savepoints, which is the way back from an upgrade.
         let may_be_inline = may_be_packed && savepoint.is_none();
         let order = v1::TriggerCheckpoint {
@@ -129,7 +129,8 @@ impl Master {
             inline_bytes_max: if may_be_inline { inline_bytes_max(&self.job.plan) } else { 0 },
             // After an upgrade, a rescale or a move, the tasks that could replace a lost object are gone.
             checks_objects: request.is_some(),
-            may_hold_changes: self.context.cluster.older_workers().is_empty(),
+            may_hold_changes: self.context.cluster.older_workers().is_empty()
+                && !self.context.cluster.has_older_site(),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
                 // The first checkpoint past a snapshot ends its guard, so none of its rows may be in flight.
@@ -256,7 +257,7 @@ impl Master {
 
     /// Chooses format 6 for a checkpoint, if all processes read it.
     fn packed(&self, mut manifest: Manifest) -> Manifest {
-        if manifest.kind == CheckpointKind::Checkpoint && all_read_packed(&self.context) {
+        if manifest.kind == CheckpointKind::Checkpoint && older_process(&self.context).is_none() {
             let Manifest { job, incarnation, attempt, .. } = manifest;
             let base = self.restore.manifest().filter(|base| base.kind == CheckpointKind::Checkpoint);
             manifest.pack(base, || self.context.stores.state_object(job, incarnation, attempt));

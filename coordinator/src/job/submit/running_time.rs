@@ -15,7 +15,7 @@ use weir_graph::state_change::TtlInput;
 
 use super::{PreparedJob, plan, whole_job};
 use crate::job::master::CoordinatorContext;
-use crate::job::older_process::older_process;
+use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::plans::as_it_was;
 
 /// What a checkpoint says of a step with state.
@@ -102,11 +102,12 @@ fn risk_of(uid: &str, reason: &str) -> Problem {
 
 /// Why the job might come to a process that cannot count running time.
 async fn pending_upgrade(context: &CoordinatorContext) -> Option<String> {
-    if let Some((who, version)) = older_process(context).await {
-        return Some(format!("{who} has version {version}, which cannot count running time"));
-    }
-    let is_unknown = context.meta.has_others() && !context.cluster.has_current_peers();
-    is_unknown.then(|| "a coordinator has not told its version yet".to_owned())
+    Some(match older_process_now(context).await? {
+        OlderProcess::Active { who, version } => {
+            format!("{who} has version {version}, which cannot count running time")
+        }
+        OlderProcess::Possible { who } => format!("{who} may run 0.2, which cannot count running time"),
+    })
 }
 
 /// A join stores the event times of its rows even without a TTL.
