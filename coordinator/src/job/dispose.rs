@@ -16,7 +16,7 @@ use weir_proto::v1;
 use super::failure;
 use super::master::CoordinatorContext;
 use super::submit::plan;
-use crate::checkpoint::retention::{ManifestRef, delete_dropped};
+use crate::checkpoint::retention::{ManifestRef, delete_dropped, delete_unneeded};
 use crate::job_defaults;
 use crate::meta::CompletedPointer;
 use crate::pins::pinned_sinks;
@@ -40,7 +40,7 @@ pub(crate) async fn dispose(
     }
     let located = layout::locate(path);
     let store = context.stores.open(&located.store, keys).map_err(wrong)?;
-    let manifest = read_manifest(store.as_ref(), &located.manifest).await.map_err(wrong)?;
+    let (manifest, is_whole) = read(store.as_ref(), &located.manifest).await.map_err(wrong)?;
     is_free(&manifest, (store.url(), &located.manifest), context).await?;
     let mut graph = v1::JobGraph::decode(manifest.graph.clone())
         .map_err(|error| format!("the graph in '{path}' cannot be read: {error}"))?;
@@ -66,14 +66,34 @@ pub(crate) async fn dispose(
         }
         CheckpointKind::Checkpoint => {
             let owner = ObjectOwner { job: manifest.job, incarnation: manifest.incarnation };
-            let others = others(store.as_ref(), &manifest).await.map_err(wrong)?;
-            let this = ManifestRef::Read(CompletedCheckpoint::from(&manifest));
-            delete_dropped(store, owner, others, vec![this]).await
+            match others(store.as_ref(), &manifest).await.map_err(wrong)? {
+                Some(others) if is_whole => {
+                    let this = ManifestRef::Read(CompletedCheckpoint::from(&manifest));
+                    delete_dropped(store, owner, others, vec![this]).await
+                }
+                Some(others) if context.table.live(manifest.job).is_none() => {
+                    delete_unneeded(store, owner, others).await
+                }
+                // The objects go with the last checkpoint that has lost an index, or with the job's sweep.
+                _ => store.delete(&located.manifest).await,
+            }
         }
     };
     removed.map_err(wrong)?;
     tracing::info!(path, "disposed of a savepoint");
     Ok(())
+}
+
+/// Reads a manifest, and tells whether it is whole. One that has lost an index comes without its sections.
+async fn read(store: &dyn CheckpointStore, path: &str) -> Result<(Manifest, bool), CheckpointError> {
+    match read_manifest(store, path).await {
+        Err(error) if error.is_damage() || matches!(error, CheckpointError::NotFound { .. }) => {
+            let place = format!("{}/{path}", store.url());
+            let bare = Manifest::decode_without_sections(&store.get_small(path).await?, &place)?;
+            bare.map(|manifest| (manifest, false)).ok_or(error)
+        }
+        outcome => outcome.map(|manifest| (manifest, true)),
+    }
 }
 
 /// Checks that no running job needs it for a restart.
@@ -123,17 +143,20 @@ async fn remove_savepoint(
     store.delete(path).await
 }
 
-/// The other checkpoints of this incarnation of the job, which may share objects with it.
+/// The other checkpoints of this incarnation of the job, which may share objects with it. `None` if one has
+/// lost an index, so that its objects are not known.
 async fn others(
     store: &dyn CheckpointStore,
     manifest: &Manifest,
-) -> Result<Vec<ManifestRef>, CheckpointError> {
-    let listed = store.list(&layout::incarnation_prefix(manifest.job, manifest.incarnation)).await?;
-    let pointer = |path: String| match layout::parse(&path) {
-        Some(layout::ObjectName::Manifest { checkpoint, .. }) if checkpoint != manifest.checkpoint => {
-            Some(ManifestRef::Unread(CompletedPointer { checkpoint, manifest: path }))
+) -> Result<Option<Vec<ManifestRef>>, CheckpointError> {
+    let mut others = Vec::new();
+    for object in store.list(&layout::incarnation_prefix(manifest.job, manifest.incarnation)).await? {
+        if let Some(layout::ObjectName::Manifest { checkpoint, .. }) = layout::parse(&object.path)
+            && checkpoint != manifest.checkpoint
+        {
+            let (other, true) = read(store, &object.path).await? else { return Ok(None) };
+            others.push(ManifestRef::Read(CompletedCheckpoint::from(&other)));
         }
-        _ => None,
-    };
-    Ok(listed.into_iter().filter_map(|object| pointer(object.path)).collect())
+    }
+    Ok(Some(others))
 }

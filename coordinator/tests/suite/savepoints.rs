@@ -5,8 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::support::*;
-use weir_checkpoint::{Manifest, OperatorTaskState, SubtaskState};
-use weir_core::{SubtaskIndex, Value};
+use prost::Message;
+use weir_checkpoint::state_object::SectionHeader;
+use weir_checkpoint::{
+    CheckpointKind, Manifest, OperatorState, OperatorTaskState, StateObjectWriter, SubtaskState, TableScope,
+    TableState, layout,
+};
+use weir_core::random::SplitMix64;
+use weir_core::{CheckpointId, FencingToken, Incarnation, JobId, SubtaskIndex, Value};
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, StateFate, TaskState};
 use weir_testkit::clock::FakeClock;
@@ -252,5 +258,68 @@ async fn rescale_goes_on_from_a_checkpoint_of_its_own() {
     let mut served = Served::start_mortal(dir.path()).await;
     served.until_state(&id, JobState::Restarting, nothing).await;
     assert_eq!(served.details(&id).await.vertices[0].parallelism, 2);
+    served.kill();
+}
+
+/// Writes a checkpoint of an ended job, with one object. Returns the paths of its manifest and that object.
+/// The index that so many sections get is left out, as if the store had lost it.
+fn write_checkpoint(directory: &Path, id: u64, section_count: usize) -> [String; 2] {
+    let (job_id, incarnation, attempt) = (JobId(1), Incarnation(2), FencingToken::default());
+    let mut random = SplitMix64::new(id);
+    let mut new_path = || layout::state_object(job_id, incarnation, attempt, &mut random);
+    let mut object = StateObjectWriter::new();
+    for _ in 0..section_count {
+        let header = SectionHeader { table: "t".to_owned(), rows: 0, first_key_group: 0, last_key_group: 0 };
+        object.append(header, &[]).expect("a short name");
+    }
+    let object_path = new_path();
+    let (bytes, sections) = object.finish(&object_path);
+    let table = TableState { name: "t".to_owned(), version: 1, scope: TableScope::Keyed, sections };
+    let subtasks = vec![SubtaskState { tables: vec![table], ..SubtaskState::new(SubtaskIndex(0)) }];
+    let operator = OperatorState { uid: "in".into(), kind: "fake_source".into(), parallelism: 1, subtasks };
+    let mut manifest = Manifest {
+        job: job_id,
+        job_name: "job".to_owned(),
+        incarnation,
+        checkpoint: CheckpointId(id),
+        kind: CheckpointKind::Checkpoint,
+        attempt,
+        created_unix_ms: 0,
+        key_group_count: 128,
+        graph: job(1, 1).encode_to_vec().into(),
+        operators: vec![operator],
+        packing: None,
+    };
+    manifest.pack(None, new_path);
+    for (path, bytes) in [(&object_path, bytes), (&manifest.path(), manifest.encode().expect("right"))] {
+        let file = directory.join(path);
+        std::fs::create_dir_all(file.parent().expect("a directory")).expect("writable");
+        std::fs::write(file, bytes).expect("writable");
+    }
+    [manifest.path(), object_path]
+}
+
+#[tokio::test]
+async fn checkpoints_that_have_lost_their_indexes_are_disposed_of_and_spare_a_whole_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = tempfile::tempdir().expect("a directory for checkpoints");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut written = Vec::new();
+    for (id, section_count) in [(1, 1 << 14), (2, 1 << 14), (3, 1)] {
+        written.push(write_checkpoint(store.path(), id, section_count));
+    }
+    let is_there = |path: &String| store.path().join(path).exists();
+    // Nobody knows whether the second needs the object of the first.
+    let lefts = [
+        [[false, true], [true, true], [true, true]],
+        [[false, false], [false, false], [true, true]],
+        [[false, false]; 3],
+    ];
+    for ([manifest, _], expected) in written.iter().zip(lefts) {
+        let path = store.path().join(manifest).display().to_string();
+        let request = v1::DisposeSavepointRequest { path, ..Default::default() };
+        served.client.dispose_savepoint(request).await.expect("disposed of");
+        assert_eq!(Vec::from_iter(written.iter().map(|paths| paths.each_ref().map(is_there))), expected);
+    }
     served.kill();
 }
