@@ -311,3 +311,27 @@ async fn source_stops_when_its_state_is_exchanged_or_deleted() {
     let error = reader.next().await.unwrap_err();
     assert!(error.code == NOT_FOUND && error.message.contains("was deleted while it was read"), "{error}");
 }
+
+#[tokio::test]
+async fn checkpoint_that_loses_any_object_gives_all_rows_or_an_error() {
+    let written = JOIN.write(Form::Native);
+    let snapshot = source().0.open(&written.path, &BTreeMap::new()).await.unwrap();
+    let summary = async || snapshot.summary(None, 9).await.map(|of| serde_json::to_string(&of).unwrap());
+    let whole = summary().await.unwrap();
+    let mut error_count = 0;
+    for object in snapshot.manifest.objects().into_keys() {
+        let file = written.store.path().join(object);
+        let bytes = std::fs::read(&file).unwrap();
+        std::fs::remove_file(&file).unwrap();
+        match summary().await {
+            Ok(found) => assert_eq!(found, whole, "without {object}"),
+            Err(error) => {
+                let advice = format!("`weir savepoint {} DIRECTORY`", JobId(1));
+                assert!(error.code == NOT_FOUND && error.message.contains(&advice), "{error}");
+                error_count += 1;
+            }
+        }
+        std::fs::write(file, bytes).unwrap();
+    }
+    assert!(error_count > 1, "rows lie in files and in layers");
+}

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use weir_tests::{Cluster, ClusterOptions, command, fail, files_below, succeed};
+use weir_tests::{Cluster, ClusterOptions, command, eventually, fail, files_below, succeed};
 
 use crate::upgrade::{has_spilled, recorded, unpacked};
 
@@ -76,6 +76,40 @@ fn operator_asks_what_a_running_job_holds_for_a_card() {
         let refusal = fail(viewer.command(asked));
         assert!(refusal.contains("takes the role operator"), "{refusal}");
     }
+}
+
+#[test]
+fn advice_on_a_checkpoint_that_its_job_has_deleted_leads_to_the_rows() {
+    let script = "
+        SET 'execution.checkpointing.interval' = '1 h';
+        CREATE TABLE ids (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '200',
+          'fields.id.kind' = 'sequence', 'fields.id.start' = '0', 'fields.id.end' = '9999999');
+        CREATE TABLE tops (k BIGINT, least_id BIGINT) WITH ('connector' = 'blackhole');
+        INSERT INTO tops SELECT MOD(id, 7), MIN(id) FROM ids GROUP BY MOD(id, 7);";
+    let cluster = Cluster::with(1, 2, ClusterOptions::patient());
+    succeed(cluster.client(&["sql", "-d", "-p", "1", "-e", script]));
+    let list = succeed(cluster.client(&["list"]));
+    let job = list.split_whitespace().find(|word| word.len() == 32).expect("its id");
+    cluster.wait_for_records(job, 400);
+    succeed(cluster.client(&["checkpoint", job]));
+    let select = "SELECT CONCAT('least=', CAST(min_id AS STRING)) FROM tops_group_aggregate_groups;";
+    let stale = succeed(cluster.client(&["state", job, "--sql"])) + select;
+    let path = stale.split_once("'state.path' = '").and_then(|(_, rest)| rest.split('\'').next());
+    let path = Path::new(path.expect("a path").trim_start_matches("file://"));
+    succeed(cluster.client(&["checkpoint", job]));
+    eventually("the checkpoint is deleted", || !path.join("manifest").exists());
+    let refusal = fail(cluster.client(&["sql", "-p", "1", "-e", &stale]));
+    assert!(refusal.contains(&format!("`weir savepoint {job} DIRECTORY`")), "{refusal}");
+
+    let directory = tempfile::tempdir().expect("a directory");
+    let taken = succeed(cluster.client(&["savepoint", job, &directory.path().display().to_string()]));
+    let savepoint = taken.lines().find_map(|line| Some(line.split_once("Path: ")?.1)).expect("a path");
+    let query = succeed(command(&["state", savepoint, "--sql"])) + select;
+    succeed(cluster.client(&["checkpoint", job]));
+    let rows = succeed(cluster.client(&["sql", "-p", "1", "-e", &query]));
+    let mut found = Vec::from_iter(rows.split("least=").skip(1).map(|rest| &rest[..1]));
+    found.sort_unstable();
+    assert_eq!(found.concat(), "0123456", "{rows}");
 }
 
 #[test]
