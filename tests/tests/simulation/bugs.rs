@@ -22,7 +22,8 @@ const PART_LOST: Symptom = (Invariant::EndsAsOrdered, "[sink-part-lost]");
 const NEVER_ENDS: Symptom = (Invariant::Liveness, "the job is Finished");
 
 /// The area of each bug, and the kind of scenario in which it is looked for.
-pub const BUGS: [(&str, &str, Kind, Symptom); 34] = [
+pub const BUGS: [(&str, &str, Kind, Symptom); 35] = [
+    ("retention", SHARED_OBJECT_DELETED_EARLY, Kind::Upgrades, (Invariant::NeededObjectsStay, "")),
     ("replicated log", ACKNOWLEDGED_BEFORE_SYNC, Kind::Blackouts, (Invariant::OneLeaderPerTerm, "")),
     ("fencing", LEASE_NEVER_ENDS, Kind::Isolation, TWO_WRITERS),
     ("fencing", LOST_WITHIN_LEASE, Kind::Isolation, TWO_WRITERS),

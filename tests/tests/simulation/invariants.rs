@@ -13,6 +13,7 @@ use weir_core::{
 use weir_operator_api::{CommitContext, CommittedCut, SinkContext};
 
 use crate::golden::{KEYED, WHOLE};
+use crate::meter;
 use crate::world::{Host, World, world};
 
 /// See `docs/internals/testing.md`.
@@ -190,10 +191,11 @@ impl World {
         }
         let ids = [std::mem::replace(newest, cut.checkpoint), cut.checkpoint];
         self.seen.published_at.insert(job, self.now);
-        // The end of a job has no manifest in the store.
-        if !self.seen.manifests.contains_key(&(cut.incarnation, cut.checkpoint)) {
-            self.seen.end_published_at.get_or_insert(self.now);
-        }
+        meter::uncounted(|| match self.seen.manifests.get(&(cut.incarnation, cut.checkpoint)).cloned() {
+            Some(manifest) => self.objects_committed(&manifest),
+            // The end of a job has no manifest in the store.
+            None => _ = self.seen.end_published_at.get_or_insert(self.now),
+        });
         let [Some(old), Some(new)] = ids.map(|id| self.seen.manifests.get(&(cut.incarnation, id))) else {
             return;
         };

@@ -10,14 +10,15 @@ use bytes::Bytes;
 use futures::FutureExt;
 use weir_checkpoint::store::decode_manifest;
 use weir_checkpoint::{
-    CheckpointError, CheckpointStore, ListedObject, Manifest, MemoryCheckpoints, ObjectRef, OpenStore,
-    Result, SectionRef, layout,
+    CheckpointError, CheckpointKind, CheckpointStore, ListedObject, Manifest, MemoryCheckpoints, ObjectRef,
+    OpenStore, Result, SectionRef, layout, read_manifest,
 };
 
 use crate::external::{System, request};
 use crate::invariants::Invariant;
 use crate::machine::{EPOCH_UNIX_US, ExternalClock};
 use crate::meter;
+use crate::scenario::COORDINATORS;
 use crate::world::{World, world};
 
 /// Where checkpoints are kept.
@@ -36,32 +37,77 @@ pub struct Stores {
     pub refuses_manifests: bool,
     /// The manifests of savepoints that were sent, by their paths.
     pub savepoints: BTreeMap<String, Manifest>,
-    /// The objects that any checkpoint has referred to.
+    /// The objects that any checkpoint of a named job has referred to.
     pub named_objects: BTreeSet<String>,
+    /// When a coordinator last began to list the directory of each run of a named job.
+    pub listed_at: BTreeMap<String, Duration>,
     /// The latest term with a checkpoint, and the objects of earlier runs that its last one refers to.
     inherited: (u64, BTreeSet<String>),
+    /// The objects of its own run that each committed manifest refers to, until it is deleted.
+    committed: BTreeMap<String, BTreeSet<String>>,
+    /// All that somebody has asked to delete.
+    deleted: BTreeSet<String>,
+    /// The directory of the run that has sent the last checkpoint.
+    last_run: String,
+}
+
+/// The objects of a checkpoint that its own run has stored, and those of earlier runs.
+fn own_and_inherited(manifest: &Manifest) -> (BTreeSet<String>, BTreeSet<String>) {
+    let own_prefix = layout::job_prefix(manifest.job);
+    manifest.objects().into_keys().map(str::to_owned).partition(|path| path.starts_with(&own_prefix))
 }
 
 impl World {
     /// A checkpoint of a named job is sent to the store.
     fn objects_named(&mut self, manifest: &Manifest) {
-        let own_prefix = layout::job_prefix(manifest.job);
-        let mut paths = BTreeSet::from_iter(manifest.objects().into_keys().map(str::to_owned));
-        self.stores.named_objects.extend(paths.clone());
-        paths.retain(|path| !path.starts_with(&own_prefix));
-        if !paths.is_empty() {
+        let (own, inherited) = own_and_inherited(manifest);
+        self.stores.named_objects.extend(own);
+        if !inherited.is_empty() {
             self.count("check: a run refers to objects of an earlier one", "");
         }
         if manifest.attempt.term >= self.stores.inherited.0 {
-            self.stores.inherited = (manifest.attempt.term, paths);
+            let gone = inherited.intersection(&self.stores.deleted).next().cloned();
+            self.stores.inherited = (manifest.attempt.term, inherited);
+            self.stores.last_run = layout::job_prefix(manifest.job);
+            gone.inspect(|path| self.check_is_not_inherited(path));
         }
     }
 
-    /// An object is to be deleted. A job that has all its input may have finished, and then needs none.
+    /// A checkpoint is known to be committed.
+    pub fn objects_committed(&mut self, manifest: &Manifest) {
+        if manifest.kind == CheckpointKind::Savepoint || self.stores.deleted.contains(&manifest.path()) {
+            return;
+        }
+        let (own, _) = own_and_inherited(manifest);
+        let gone = own.intersection(&self.stores.deleted).next().cloned();
+        self.stores.committed.insert(manifest.path(), own);
+        gone.inspect(|path| self.check_is_not_committed(path));
+    }
+
+    /// An object is to be deleted.
     fn object_deleted(&mut self, path: &str) {
+        self.stores.deleted.insert(path.to_owned());
+        self.stores.committed.remove(path);
+        self.check_is_not_committed(path);
+        self.check_is_not_inherited(path);
+        if !path.starts_with(&self.stores.last_run) {
+            self.earlier_run_is_removed();
+        }
+    }
+
+    fn check_is_not_committed(&mut self, path: &str) {
+        if let Some((manifest, _)) = self.stores.committed.iter().find(|(_, own)| own.contains(path)) {
+            let details = format!("{manifest} refers to {path}, which is deleted");
+            self.violate(Invariant::NeededObjectsStay, details);
+        }
+    }
+
+    /// A job that has all its input may have finished, and then needs nothing of earlier runs.
+    fn check_is_not_inherited(&mut self, path: &str) {
         let may_have_finished = self.upgrades.iter().all(|upgrades| upgrades.rows_written == i64::MAX);
         if self.stores.inherited.1.contains(path) && !may_have_finished {
-            self.violate(Invariant::NeededObjectsStay, format!("the last checkpoint refers to {path}"));
+            let details = format!("the last checkpoint refers to {path}, which is deleted");
+            self.violate(Invariant::NeededObjectsStay, details);
         }
     }
 }
@@ -83,6 +129,18 @@ pub async fn objects_of(job: &str, before: Duration) -> Vec<String> {
     let written_at = |object: &ListedObject| (object.modified_unix_ms - EPOCH_UNIX_US / 1000) as u128;
     let old = listed.into_iter().filter(|object| written_at(object) < before.as_millis());
     old.map(|object| object.path).collect()
+}
+
+/// The jobs that have objects.
+pub async fn jobs() -> BTreeSet<String> {
+    let listed = at(CHECKPOINTS).list("").await.expect("memory can be listed");
+    listed.iter().filter_map(|object| Some(object.path.split_once('/')?.0.to_owned())).collect()
+}
+
+/// The paths of a manifest and of its objects; `None` if it is gone.
+pub async fn needed_by(manifest: &str) -> Option<BTreeSet<String>> {
+    let read = read_manifest(&at(CHECKPOINTS), manifest).await.ok()?;
+    Some(read.objects().into_keys().chain([manifest]).map(str::to_owned).collect())
 }
 
 /// The paths of all savepoints that are complete.
@@ -156,11 +214,17 @@ impl CheckpointStore for Store {
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<ListedObject>> {
+        world(|world| {
+            if world.upgrades.is_some() && COORDINATORS.contains(&world.host()) {
+                let run = prefix.split('/').next().unwrap_or_default();
+                world.stores.listed_at.insert(run.to_owned(), world.now);
+            }
+        });
         self.ask(("list", prefix), async |objects, prefix| objects.list(&prefix).await).await
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
-        world(|world| world.object_deleted(path));
+        meter::uncounted(|| world(|world| world.object_deleted(path)));
         self.ask(("delete", path), async |objects, path| objects.delete(&path).await).await
     }
 

@@ -1,5 +1,6 @@
-//! The life of a named job: an upgrade, a revision that fails at its start and one that fails later, two
-//! applies at once, and a suspension. Its leader is killed in every phase, and its output stays exact.
+//! The life of a named job: an upgrade, a rescale, a revision that fails at its start and one that fails
+//! later, two applies at once, and a suspension. Its leader is killed in every phase, and while it removes
+//! earlier runs. Its output stays exact, and the store has only what it needs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use tonic::Status;
-use weir_checkpoint::layout::MANIFEST;
+use weir_checkpoint::layout::{MANIFEST, locate};
 use weir_core::{Batch, Settings};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::{
@@ -19,7 +20,7 @@ use weir_proto::v1::named_job_service_client::NamedJobServiceClient as NamedJobs
 use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase, RevisionStatus};
 
 use crate::client::PAUSE;
-use crate::invariants::Invariant::OrdersTakeEffect;
+use crate::invariants::Invariant::{NeededObjectsStay, NoOrphans, OrdersTakeEffect};
 use crate::invariants::{Checked, Violation};
 use crate::user::{User, until};
 use crate::world::{World, below, ms_below, world};
@@ -29,6 +30,8 @@ const NAME: &str = "golden";
 const PHASES: [&str; 4] = ["Checking", "Cutting", "Starting", "Probation"];
 /// Rows that the topic gets with each step of the user.
 const STEP_ROWS: i64 = 25;
+/// How long after the last fault the store may have what nothing needs. A second sweep comes after 15 s.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// What the scenario controls.
 #[derive(Default)]
@@ -37,6 +40,8 @@ pub struct Upgrades {
     pub rows_written: i64,
     /// The phases in which the leader is still to be killed.
     deadly: BTreeSet<&'static str>,
+    /// The leader dies at this deletion from an earlier run, counted from now and from 1; never if it is 0.
+    deadly_deletion: u64,
     is_sink_broken: bool,
 }
 
@@ -47,11 +52,27 @@ fn control<T>(access: impl FnOnce(&mut Upgrades) -> T) -> T {
 impl World {
     /// The present host has written down the phase that `text` begins with.
     pub fn phase_begins(&mut self, text: &str) {
-        let (host, phase) = (self.host(), text.split(' ').next().unwrap_or_default());
+        let phase = text.split(' ').next().unwrap_or_default();
         if !self.upgrades.as_mut().is_some_and(|upgrades| upgrades.deadly.remove(phase)) {
             return;
         }
         self.count(&format!("fault: the leader dies in the phase {phase}"), "");
+        // A check takes only one request to the store.
+        self.dies_after(if phase == "Checking" { Duration::ZERO } else { ms_below(250) });
+    }
+
+    /// The present host deletes a manifest or an object of an earlier run.
+    pub fn earlier_run_is_removed(&mut self) {
+        let Some(upgrades) = self.upgrades.as_mut().filter(|of| of.deadly_deletion > 0) else { return };
+        upgrades.deadly_deletion -= 1;
+        if upgrades.deadly_deletion == 0 {
+            self.count("fault: the leader dies while it removes an earlier run", "");
+            self.dies_after(ms_below(30));
+        }
+    }
+
+    fn dies_after(&mut self, delay: Duration) {
+        let host = self.host();
         let kill = move || {
             world(|world| {
                 if world.up.contains(host) && !world.paused.contains(host) {
@@ -59,8 +80,6 @@ impl World {
                 }
             })
         };
-        // A check takes only one request to the store.
-        let delay = if phase == "Checking" { Duration::ZERO } else { ms_below(250) };
         self.effects.push((self.now + delay, Box::new(kill)));
     }
 }
@@ -79,6 +98,7 @@ fn next_step(odds: u64) {
     control(|upgrades| {
         upgrades.rows_written += STEP_ROWS;
         upgrades.deadly = PHASES.into_iter().filter(|_| below(odds) == 0).collect();
+        upgrades.deadly_deletion = below(4);
     });
 }
 
@@ -92,11 +112,16 @@ impl User {
 
         next_step(1);
         let second = self.apply(self.revision(2), 1000).await?;
-        self.until_phase(second, Phase::Running).await?;
+        let job_id = self.until_phase(second, Phase::Running).await?.job_id;
         until("the leader has died in every phase", |world| {
             world.upgrades.iter().all(|of| of.deadly.is_empty())
         })
         .await;
+        let rescale = v1::RescaleJobRequest { job_id, parallelism: self.scenario.parallelism(1) };
+        // It is refused while the run recovers.
+        if self.client.request(async |mut jobs| jobs.rescale_job(rescale.clone()).await).await.is_ok() {
+            world(|world| world.count("order: a run of a named job is rescaled", ""));
+        }
 
         for (number, fails_at_once) in [(3, true), (4, false)] {
             next_step(3);
@@ -127,7 +152,8 @@ impl User {
             .request_on(async |to| NamedJobs::new(to).suspend_job(named()).await)
             .await
             .map_err(refused)?;
-        self.until_phase(newest, Phase::Suspended).await?;
+        let kept = self.until_phase(newest, Phase::Suspended).await?.state_path;
+        store_has_only(Some(&locate(&kept).manifest)).await?;
         self.client
             .request_on(async |to| NamedJobs::new(to).resume_job(named()).await)
             .await
@@ -135,7 +161,8 @@ impl User {
         control(|upgrades| upgrades.rows_written = i64::MAX);
         self.until_phase(newest, Phase::Finished).await?;
         self.scenario.job.is_whole(&self.directory)?;
-        self.has_left_nothing().await
+        store_has_only(None).await?;
+        golden::has_nothing_hidden(&self.directory)
     }
 
     /// The golden job, with another plan for each number.
@@ -184,21 +211,47 @@ impl User {
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
 
-    async fn has_left_nothing(&self) -> Checked {
-        world(|world| world.waits_until("the checkpoints of all runs are removed"));
-        let runs = self.client.request(async |mut jobs| jobs.list_jobs(v1::ListJobsRequest {}).await).await;
-        for run in runs.map_err(refused)?.jobs {
-            // An object that no manifest has named may come from a write that has outlived its process.
-            let is_left = |path: &String| {
-                path.ends_with(MANIFEST) || world(|world| world.stores.named_objects.contains(path))
-            };
-            while store::objects_of(&run.job_id, Duration::MAX).await.iter().any(is_left) {
-                tokio::time::sleep(PAUSE).await;
+/// Waits until the store has the checkpoint with this manifest whole, and nothing else.
+async fn store_has_only(kept: Option<&str>) -> Checked {
+    world(|world| world.waits_until("all that no checkpoint needs is removed"));
+    world(|world| world.disturb(Duration::ZERO));
+    loop {
+        let stored = stored_objects().await;
+        let mut needed = BTreeSet::new();
+        if let Some(kept) = kept {
+            if !store::needed_by(kept).await.is_some_and(|paths| paths.is_subset(&stored)) {
+                return Err(NeededObjectsStay.broken(format!("{kept} is not whole")));
+            }
+            // A leader may have died before it dropped the checkpoint before. The job then keeps both.
+            let run = kept.split('/').next().unwrap_or_default();
+            for manifest in stored.iter().filter(|path| path.starts_with(run) && path.ends_with(MANIFEST)) {
+                needed.extend(store::needed_by(manifest).await.unwrap_or_default());
             }
         }
-        golden::has_nothing_hidden(&self.directory)
+        let left = Vec::from_iter(stored.difference(&needed));
+        if left.is_empty() {
+            return Ok(());
+        } else if world(|world| world.now > world.calm_at + REMOVAL_TIMEOUT) {
+            return Err(NoOrphans.broken(format!("objects are left: {left:?}")));
+        }
+        tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// The objects of all runs, except those that no manifest has named and that came after their run's last
+/// sweep: a write may outlive its task.
+async fn stored_objects() -> BTreeSet<String> {
+    let is_named =
+        |path: &String| path.ends_with(MANIFEST) || world(|world| world.stores.named_objects.contains(path));
+    let mut stored = BTreeSet::new();
+    for run in store::jobs().await {
+        let swept_at = world(|world| world.stores.listed_at.get(&run).copied());
+        stored.extend(store::objects_of(&run, swept_at.unwrap_or(Duration::MAX)).await);
+        stored.extend(store::objects_of(&run, Duration::MAX).await.into_iter().filter(is_named));
+    }
+    stored
 }
 
 /// Takes rows without a trace, and fails while the scenario says so.
