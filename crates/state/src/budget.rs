@@ -33,6 +33,8 @@ const FAR_OVER_PERCENT: usize = 125;
 const RESERVED_PART: usize = 2;
 /// A reservation takes one part in this many of what is left for them: nobody knows how many more will come.
 const RESERVATION_PART: usize = 8;
+/// A huge result exists about so many times while it is emitted.
+const RESULT_COPIES: usize = 3;
 
 /// Memory for state, shared by all tasks of a worker. Each job sees it through its own account.
 #[derive(Debug)]
@@ -65,11 +67,17 @@ struct MemoryUsage {
     buffered: AtomicUsize,
     /// The part of [`WorkerMemory::copied`] that is of this job.
     copied: Arc<AtomicUsize>,
+    /// The huge results that tasks have emitted lately. They are gone in between, so they are in no sum.
+    results: AtomicUsize,
 }
 
 impl MemoryUsage {
     fn state_bytes(&self) -> usize {
         self.used.load(Relaxed)
+    }
+
+    fn peak_bytes(&self) -> usize {
+        self.state_bytes() + RESULT_COPIES * self.results.load(Relaxed)
     }
 
     fn bytes(&self) -> usize {
@@ -191,7 +199,7 @@ impl MemoryBudget {
 
     /// A share of the budget for one task, at first empty.
     pub fn share(self: &Arc<Self>) -> MemoryShare {
-        MemoryShare { budget: Arc::clone(self), own: 0, unspillable: 0 }
+        MemoryShare { budget: Arc::clone(self), own: 0, unspillable: 0, result: 0 }
     }
 
     /// A part of the budget for one output buffer, at first empty.
@@ -299,6 +307,7 @@ pub struct MemoryShare {
     budget: Arc<MemoryBudget>,
     own: usize,
     unspillable: usize,
+    result: usize,
 }
 
 impl MemoryShare {
@@ -332,12 +341,26 @@ impl MemoryShare {
         self.budget.is_far_exceeded_by(self.budget.job_state_bytes())
     }
 
-    /// Whether the state of all jobs is far above the worker's limit, and the task's job has the most of it.
+    /// The task emits results of this size now. **Units**: bytes.
+    pub fn set_result(&mut self, bytes: usize) {
+        self.budget.book(|usage| &usage.results, self.result, bytes);
+        self.result = bytes;
+    }
+
+    /// The results of all tasks of its job. **Units**: bytes.
+    pub fn job_result_bytes(&self) -> usize {
+        self.budget.job.results.load(Relaxed)
+    }
+
+    /// Whether no other job needs more memory for its state and the copies of its results.
+    pub fn is_job_largest(&self) -> bool {
+        self.budget.count_others_above(self.budget.job.peak_bytes(), MemoryUsage::peak_bytes) == 0
+    }
+
+    /// Whether the state of all jobs is far above the worker's limit, and the task's job is the largest.
     /// Several jobs can have the worker killed before one of them is that large alone.
     pub fn is_job_to_blame(&self) -> bool {
-        let budget = &self.budget;
-        budget.is_far_exceeded_by(budget.worker.total.state_bytes())
-            && budget.count_others_above(budget.job_state_bytes(), MemoryUsage::state_bytes) == 0
+        self.budget.is_far_exceeded_by(self.budget.worker.total.state_bytes()) && self.is_job_largest()
     }
 
     /// Whether the task holds enough to be asked to spill.
@@ -417,6 +440,7 @@ impl Drop for FrozenShare {
 impl Drop for MemoryShare {
     fn drop(&mut self) {
         self.set(0);
+        self.set_result(0);
     }
 }
 
@@ -505,6 +529,23 @@ mod tests {
         assert_eq!(jobs.each_ref().map(|job| job.is_slowed()), [true, true, true, false]);
         tasks[0].set(0);
         assert!(!tasks[1].is_job_to_blame() && !jobs[1].is_slowed());
+    }
+
+    #[test]
+    fn copies_of_huge_results_count_for_the_blame_until_their_tasks_end() {
+        let budget = MemoryBudget::new(100 << 20);
+        let mut neighbour = budget.of_job(JobId(1)).share();
+        neighbour.set(130 << 20);
+        let mut emitters = [2, 2].map(|job| budget.of_job(JobId(job)).share());
+        for emitter in &mut emitters {
+            assert!(neighbour.is_job_to_blame());
+            emitter.set(10 << 20);
+            emitter.set_result(20 << 20);
+        }
+        assert!(!neighbour.is_job_to_blame() && emitters[0].is_job_to_blame());
+        let [ended, running] = emitters;
+        drop(ended);
+        assert_eq!((neighbour.is_job_to_blame(), running.job_result_bytes()), (true, 20 << 20));
     }
 
     #[test]

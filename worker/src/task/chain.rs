@@ -185,6 +185,7 @@ pub struct Chain {
     makes_watermarks: bool,
     tap: Option<Arc<Tap>>,
     rewinds: restore::Rewinds,
+    largest_batch_bytes: usize,
 }
 
 impl Chain {
@@ -221,6 +222,7 @@ impl Chain {
             makes_watermarks,
             tap: None,
             rewinds: restore::Rewinds::new(),
+            largest_batch_bytes: 0,
         }
     }
 

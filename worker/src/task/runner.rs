@@ -406,6 +406,7 @@ impl TaskRunner {
     fn spill_some(&mut self, now: Duration) -> Result<(), TaskError> {
         self.state_due = now + STATE_INTERVAL;
         self.measure_state();
+        self.check_results(now)?;
         let was_all = self.spilling.take() == Some(SpillGoal::All);
         if !(self.is_short(MemoryShare::must_spill) || was_all) || now < self.spill_after {
             return Ok(());
@@ -553,7 +554,8 @@ impl TaskRunner {
     }
 
     fn spill_due(&self) -> Option<Duration> {
-        let when_idle = self.memory.may_have_to_spill().then_some(self.state_due + IDLE_STATE_INTERVAL);
+        let is_in_account = self.memory.may_have_to_spill() || self.memory_guard.has_result();
+        let when_idle = is_in_account.then_some(self.state_due + IDLE_STATE_INTERVAL);
         self.spilling.map(|_| self.state_due).or(when_idle)
     }
 

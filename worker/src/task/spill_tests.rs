@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use parking_lot::Mutex;
 use weir_core::{Batch, Clock, JobId};
 use weir_graph::plan::PlannedRole;
@@ -11,7 +12,8 @@ use weir_state::MemoryBudget;
 use weir_testkit::FakeClock;
 
 use super::{TestTask, planned, task};
-use crate::error::{STATE_MEMORY, STATE_STORE};
+use crate::error::{STATE_MEMORY, STATE_STORE, TaskError};
+use crate::memory::{peak_bytes, resident_bytes};
 use crate::snapshot::rollback::tests::OneTask;
 use crate::task::chain::{Chain, NodeBody};
 use crate::task::memory_guard::MemoryGuard;
@@ -37,7 +39,8 @@ struct Held {
 struct Holder(Arc<Mutex<Held>>);
 
 impl Operator for Holder {
-    fn process(&mut self, _: usize, _: Batch, _: &mut dyn Output) -> Result<Progress> {
+    fn process(&mut self, _: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        out.emit(batch);
         Ok(Progress::Done)
     }
 
@@ -92,6 +95,15 @@ impl Spilling {
         self.clock.advance(STATE_INTERVAL);
         self.runner.look_at_state().expect("the task goes on");
         self.held.lock().written
+    }
+
+    /// Emits a result of so many MiB, and looks at its state.
+    fn emit(&mut self, mib: usize) -> Result<(), TaskError> {
+        let numbers: ArrayRef = Arc::new(Int64Array::from(vec![0_i64; mib * MIB / 8]));
+        let records = RecordBatch::try_from_iter([("n", numbers)]).expect("one column");
+        self.runner.chain.process(0, Batch::new(records, 0))?;
+        self.clock.advance(STATE_INTERVAL);
+        self.runner.look_at_state()
     }
 }
 
@@ -263,6 +275,31 @@ async fn job_that_a_full_disk_refuses_outlasts_the_wait_for_room() {
         task.runner.look_at_state().is_err()
     });
     assert_eq!(failed_try, Some(6));
+}
+
+/// Takes the process 32 MiB above its highest size so far, for a moment.
+fn raise_peak() {
+    let (peak, resident) = peak_bytes().zip(resident_bytes()).expect("the system tells");
+    drop(std::hint::black_box(vec![1_u8; peak.saturating_sub(resident) as usize + 32 * MIB]));
+}
+
+#[tokio::test]
+async fn peak_fails_the_job_whose_results_grow_and_not_the_one_with_the_most_state() {
+    let budget = MemoryBudget::new(BUDGET * MIB);
+    let [mut neighbour, mut emitter] = [(1, 70), (2, 60)].map(|(job, unspillable)| {
+        let mut task = Spilling::new(Held { unspillable, ..Held::default() });
+        task.runner.memory = budget.of_job(JobId(job)).share();
+        task.runner.memory_guard = MemoryGuard::new(Some(1));
+        task
+    });
+    emitter.emit(8).expect("one result is no danger");
+    for _ in 0..4 {
+        raise_peak();
+        neighbour.emit(1).expect("neither the peak nor the size of the process is its own");
+    }
+    let error = emitter.emit(9).expect_err("its results grow");
+    assert!(error.to_string().contains("growing results of 9 MiB"), "{error}");
+    assert_eq!((error.code, error.is_final, error.operator), (STATE_MEMORY, true, Some("join".into())));
 }
 
 #[tokio::test]

@@ -57,6 +57,11 @@ impl Chain {
         self.bad_treatment.untimely_keys.lock().count(kind, node, rows, self.clock.monotonic());
     }
 
+    /// The size of the largest batch that an operator has emitted since the last call.
+    pub(in crate::task) fn take_largest_batch_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.largest_batch_bytes)
+    }
+
     /// Lets people sample its rows.
     pub(crate) fn set_tap(&mut self, tap: Arc<Tap>) {
         self.tap = Some(tap);
@@ -99,6 +104,7 @@ impl Output for ChainOutput<'_> {
         self.chain.pass_tap(self.node, tag, &batch);
         let node = &self.chain.nodes[self.node];
         let bytes = if node.routes.is_empty() && tag != OutputTag::Main { 0 } else { batch.size_bytes() };
+        self.chain.largest_batch_bytes = self.chain.largest_batch_bytes.max(bytes);
         match tag {
             OutputTag::Main => {
                 OperatorMetrics::add(&node.metrics.records_out, rows);
