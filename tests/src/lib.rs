@@ -285,6 +285,14 @@ impl Cluster {
         self.user().until(job, deadline, |info| count(info) > before).expect("a checkpoint");
     }
 
+    /// Waits until the job has ended; the checkpoint from which its events say that it can be started again.
+    pub fn checkpoint_of_ended(&self, job: &str) -> String {
+        let read_events = || succeed(self.client(&["events", job]));
+        eventually("its end names a checkpoint", || read_events().contains("can be started again from"));
+        let events = read_events();
+        events.split_whitespace().rfind(|word| word.contains("/chk-")).expect(&events).to_owned()
+    }
+
     /// Waits until the job is RUNNING and has read so many records.
     pub fn wait_for_records(&self, job: &str, records: u64) {
         let has_read = |info: &str| crash::is_in(info, "RUNNING") && crash::count(info, "Records") >= records;

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use weir_tests::{Process, command, defining, root, sorted_lines};
+use weir_launcher::wrapped;
+use weir_tests::{Cluster, Process, TIMEOUT, command, defining, large_state, root, sorted_lines};
 
 /// Runs a job, which must finish; the most memory it held, in MiB.
 fn run_to_its_end(command: Command) -> u64 {
@@ -210,4 +211,72 @@ fn distinct_values_of_one_group_can_be_larger_than_memory() {
                  SELECT CAST(id / @ AS STRING), COUNT(DISTINCT LPAD(CAST(id AS STRING), 100, 'u'))
                  FROM a GROUP BY id / @";
     assert_like_its_control(query, 2_000_000, ["10", "100000000"]);
+}
+
+/// Starts the only worker, again if it runs, where the files of its control group name this limit. Nothing
+/// enforces that.
+fn start_limited_worker(cluster: &mut Cluster, limit_mib: u64) {
+    let script = r#"root=/sys/fs/cgroup && mount -t tmpfs weir $root && mkdir $root/memory &&
+        echo "$0" | tee $root/memory.max > $root/memory/memory.limit_in_bytes && exec "$@""#;
+    let limit = (limit_mib << 20).to_string();
+    let words = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, &limit];
+    cluster.weir = wrapped(&words, &command(&[]));
+    cluster.start_worker(0, 2).expect("the worker starts");
+}
+
+/// Two lists of 70 MB each. The filter passes one that has each of its rows once.
+const LISTS: &str = r#"
+name: lists
+config: {execution.checkpointing.interval: 2 s}
+operators:
+  - uid: ids
+    kind: datagen
+    rate: 10000
+    schema: [id BIGINT]
+    fields: {id: {kind: sequence, start: 0, end: 139999}}
+  - uid: rows
+    kind: project
+    input: ids
+    columns: [id, id % 2 AS k, "rpad(CAST(id AS STRING), 1000, 'x') AS pad"]
+  - uid: lists
+    kind: group_aggregate
+    input: rows
+    changes: full
+    key: [k]
+    aggregates: ["collect(pad) AS pads", "sum(id / 2) AS total"]
+  - {uid: right, kind: filter, input: lists, predicate: cardinality(pads) = 70000 AND total = 2449965000}
+  - {uid: keys, kind: project, input: right, columns: [k]}
+  - {uid: out, kind: hash, input: keys}
+"#;
+
+const TICKS: &str = "
+name: ticks
+operators:
+  - {uid: ids, kind: datagen, rate: 10, schema: [id BIGINT]}
+  - {uid: out, kind: blackhole, input: ids}
+";
+
+#[test]
+#[ignore = "make test-long"]
+fn job_that_outgrows_its_container_fails_alone_and_ends_right_in_a_larger_one() {
+    let mut cluster = Cluster::start(0, 2);
+    start_limited_worker(&mut cluster, 512);
+    let [lists_file, ticks_file] = [("lists.yaml", LISTS), ("ticks.yaml", TICKS)].map(|(name, text)| {
+        let file = cluster.layout.directory.join(name);
+        std::fs::write(&file, text).expect("the directory is ours");
+        file.display().to_string()
+    });
+    let ticks = cluster.submit(&[&ticks_file], &[]);
+    let lists = cluster.submit(&[&lists_file], &[]);
+    cluster.wait_for(&lists, "gave up after state-memory in `lists");
+    let peak_mib = cluster.workers[0].peak_memory_mib();
+    assert!(peak_mib < 512, "it would have been killed at {peak_mib} MiB");
+    let events = cluster.user().run(&["events", &ticks]).expect("it has events");
+    assert!(!events.contains("failure"), "{events}");
+    let checkpoint = cluster.checkpoint_of_ended(&lists);
+    start_limited_worker(&mut cluster, 2048);
+    let again = cluster.submit(&[&lists_file, "-s", &checkpoint], &[]);
+    let has_ended = |info: &str| info.contains("State      FINISHED");
+    let info = cluster.user().until(&again, Instant::now() + TIMEOUT, has_ended).expect("it ends");
+    assert_eq!(large_state::right_key_count(&info), 2, "{info}");
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use weir_launcher::wrapped;
 use weir_tests::large_state::{self, GROUPS, MEMORY, WINDOWS};
-use weir_tests::{Cluster, ClusterOptions, TIMEOUT, crash, eventually, files_below, succeed};
+use weir_tests::{Cluster, ClusterOptions, TIMEOUT, command, crash, eventually, files_below, succeed};
 
 /// A cluster without a worker, and where the first one will spill.
 fn cluster() -> (Cluster, PathBuf) {
@@ -98,23 +98,28 @@ fn cluster_with_disk(size: &str) -> (Cluster, String) {
 
 #[test]
 #[ignore = "make test-long"]
-fn job_that_fills_the_disk_is_named_and_fails_alone() {
+fn job_that_fills_the_disk_fails_alone_and_ends_right_on_a_larger_one() {
     let (mut cluster, _) = cluster_with_disk("128m");
     cluster.add_worker(2);
-    let submit = |name: &str, step: &str, definitions: &[(&str, &str)]| {
+    let [large_file, small_file] = [("large", WINDOWS), ("small", GROUPS)].map(|(name, step)| {
         let file = cluster.layout.directory.join(format!("{name}.yaml"));
         let text = large_state::job(step).replace("large state", name);
         std::fs::write(&file, text).expect("the directory is ours");
-        cluster.submit(&[&file.display().to_string()], definitions)
-    };
-    let large = submit("large", WINDOWS, &[]);
+        file.display().to_string()
+    });
+    let large = cluster.submit(&[&large_file], &[]);
     cluster.wait_for(&large, "full disk, the largest part in `counts`");
-    let small = submit("small", GROUPS, &[("events", "2500000"), ("keys", "50000")]);
+    let small = cluster.submit(&[&small_file], &[("events", "2500000"), ("keys", "50000")]);
     cluster.wait_for(&small, "is slowed down by the job `large`");
     cluster.wait_for(&large, "gave up after state-disk in `counts`");
     assert_right(&cluster, &small, 50_000);
     let events = succeed(cluster.client(&["events", &small]));
     assert!(!events.contains("ran again"), "{events}");
+    let checkpoint = cluster.checkpoint_of_ended(&large);
+    cluster.weir = command(&[]);
+    cluster.start_worker(0, 2).expect("it starts on the machine's disk");
+    let again = cluster.submit(&[&large_file, "-s", &checkpoint], &[]);
+    assert_right(&cluster, &again, large_state::KEY_COUNT);
 }
 
 /// The test fills the disk.
