@@ -247,6 +247,12 @@ pub trait Operator: Send {
         0
     }
 
+    /// The part of [`Operator::state_bytes`] that it counts as copied if that leaves while a checkpoint holds
+    /// it. Of all other state, the task assumes that a checkpoint under way holds whatever leaves.
+    fn self_counted_bytes(&self) -> usize {
+        0
+    }
+
     /// Hands out the [capabilities](crate::capability) that it implements. The answer never changes, and
     /// must cost nothing.
     fn provide<'a>(&'a mut self, _request: Request<'_, 'a>) {}

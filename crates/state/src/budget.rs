@@ -373,6 +373,11 @@ impl MemoryShare {
         self.own
     }
 
+    /// What its job holds, also in checkpoints. **Units**: bytes.
+    pub fn job_bytes(&self) -> usize {
+        self.budget.job_bytes()
+    }
+
     /// What a checkpoint of the task reads: all it holds now.
     pub fn frozen(&self) -> FrozenShare {
         FrozenShare { budget: Arc::clone(&self.budget), most: self.own, left: AtomicUsize::new(0) }

@@ -47,6 +47,7 @@ use crate::task_key::Fingerprint;
 
 mod blame;
 mod output;
+mod sizes;
 pub(super) mod restore;
 
 /// Most stack that a chain needs per operator, also in a debug build: each operator calls the next.
@@ -444,24 +445,6 @@ impl Chain {
     /// Whether an operator has more to emit before it can take input.
     pub fn is_unfinished(&self) -> bool {
         self.nodes.iter().any(|node| node.unfinished.is_some())
-    }
-
-    /// Bytes of state in all operators.
-    pub fn state_bytes(&self) -> usize {
-        let of = |node: &ChainNode| match &node.body {
-            NodeBody::Operator(Some(operator)) => operator.state_bytes(),
-            _ => 0,
-        };
-        self.nodes.iter().map(of).sum()
-    }
-
-    /// The operator with the most state in memory, and its bytes.
-    pub fn largest_state(&self) -> Option<(OperatorUid, usize)> {
-        let sizes = self.nodes.iter().filter_map(|node| match &node.body {
-            NodeBody::Operator(Some(operator)) => Some((node.uid.clone(), operator.state_bytes())),
-            _ => None,
-        });
-        sizes.max_by_key(|(_, bytes)| *bytes)
     }
 
     /// Spills the state of the operators to disk, where they support it. An unfinished one cannot. Those

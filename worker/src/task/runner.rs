@@ -128,6 +128,8 @@ pub struct TaskRunner {
     pub memory: MemoryShare,
     /// The part of it that belongs to the newest snapshot, until that is written.
     pub frozen: Weak<FrozenShare>,
+    /// The state whose leaving counts there, when it was last measured. **Units**: bytes.
+    pub freezable_bytes: usize,
     /// Fails the task before its worker is killed.
     pub memory_guard: MemoryGuard,
     /// Restored state that is still in its checkpoint.
@@ -415,18 +417,21 @@ impl TaskRunner {
             self.check_ceiling(now)?;
         }
         let goal = if was_all || self.memory.pause().is_some() { SpillGoal::All } else { SpillGoal::Enough };
+        let mut held_bytes = self.memory.job_bytes();
         while self.chain.spill_oldest() {
             self.measure_state();
             if goal == SpillGoal::Enough && !self.memory.must_spill() {
                 return Ok(());
             }
-            // What leaves counts until the checkpoint that reads it is written, so more would not help now.
-            let waits = goal == SpillGoal::Enough && self.frozen.strong_count() > 0;
+            // While a checkpoint holds what has left, more would not help.
+            let is_held = self.frozen.strong_count() > 0 && self.memory.job_bytes() >= held_bytes;
+            let waits = goal == SpillGoal::Enough && is_held;
             let later = self.clock.monotonic();
             if waits || later >= self.state_due {
                 (self.spilling, self.state_due) = (Some(goal), self.state_due.max(later + INPUT_TURN));
                 return Ok(());
             }
+            held_bytes = self.memory.job_bytes();
         }
         self.spill(now)
     }
@@ -511,9 +516,11 @@ impl TaskRunner {
 
     fn measure_state(&mut self) {
         let bytes = self.chain.state_bytes();
+        let freezable_bytes = bytes.saturating_sub(self.chain.self_counted_bytes());
         if let Some(frozen) = self.frozen.upgrade() {
-            frozen.task_released(self.memory.bytes().saturating_sub(bytes));
+            frozen.task_released(self.freezable_bytes.saturating_sub(freezable_bytes));
         }
+        self.freezable_bytes = freezable_bytes;
         self.memory.set(bytes);
         self.counters.state_bytes.store(bytes as u64, Relaxed);
         let largest = self.memory.may_have_to_spill().then(|| self.chain.largest_state()).flatten();

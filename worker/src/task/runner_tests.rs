@@ -223,6 +223,7 @@ fn task() -> TestTask {
         freeze: Duration::ZERO,
         memory: MemoryBudget::unlimited().share(),
         frozen: Weak::new(),
+        freezable_bytes: 0,
         unread: None,
         points: Default::default(),
         spill_after: Duration::ZERO,

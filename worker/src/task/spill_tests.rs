@@ -34,6 +34,8 @@ struct Held {
     slow_disk: Option<FakeClock>,
     is_disk_full: bool,
     has_no_disk: bool,
+    /// It knows that no checkpoint holds its parts.
+    counts_parts: bool,
 }
 
 struct Holder(Arc<Mutex<Held>>);
@@ -68,6 +70,11 @@ impl Operator for Holder {
     fn state_bytes(&self) -> usize {
         let held = self.0.lock();
         (held.in_parts + held.whole + held.unspillable) * MIB
+    }
+
+    fn self_counted_bytes(&self) -> usize {
+        let held = self.0.lock();
+        if held.counts_parts { held.in_parts * MIB } else { 0 }
     }
 }
 
@@ -131,6 +138,16 @@ async fn checkpoint_does_not_drain_the_state_before_sources_slow_down() {
     assert_eq!([2, 2].map(|by| task.grow(by)), [1, 2]);
     assert_eq!(task.runner.deadline(), Some(task.runner.state_due), "it goes on without input");
     assert!(task.grow(BUDGET / 10) > BUDGET);
+}
+
+#[tokio::test]
+async fn parts_that_a_checkpoint_does_not_hold_leave_without_slowing_sources() {
+    let mut task = Spilling::new(Held { counts_parts: true, ..Held::default() });
+    assert_eq!(task.grow(BUDGET), 0);
+    let frozen = Arc::new(task.runner.memory.frozen());
+    task.runner.frozen = Arc::downgrade(&frozen);
+    assert_eq!([7, 7, 7].map(|by| task.grow(by)), [7, 14, 21]);
+    assert_eq!(task.runner.memory.pause(), None);
 }
 
 #[tokio::test]
@@ -262,21 +279,6 @@ async fn state_that_cannot_spill_is_named_and_fails_its_job_only_above_the_ceili
     }
 }
 
-#[tokio::test]
-async fn job_that_a_full_disk_refuses_outlasts_the_wait_for_room() {
-    let budget = MemoryBudget::new(BUDGET * MIB);
-    let mut neighbour = budget.of_job(JobId(1)).share();
-    neighbour.set(60 * MIB);
-    let mut task = Spilling::new(Held { is_disk_full: true, whole: 70, ..Held::default() });
-    task.runner.memory = budget.of_job(JobId(2)).share();
-    task.runner.memory_guard = MemoryGuard::new(Some(1));
-    let failed_try = (1..10).find(|_| {
-        task.clock.advance(SPILL_AGAIN);
-        task.runner.look_at_state().is_err()
-    });
-    assert_eq!(failed_try, Some(6));
-}
-
 /// Takes the process 32 MiB above its highest size so far, for a moment.
 fn raise_peak() {
     let (peak, resident) = peak_bytes().zip(resident_bytes()).expect("the system tells");
@@ -300,6 +302,21 @@ async fn peak_fails_the_job_whose_results_grow_and_not_the_one_with_the_most_sta
     let error = emitter.emit(9).expect_err("its results grow");
     assert!(error.to_string().contains("growing results of 9 MiB"), "{error}");
     assert_eq!((error.code, error.is_final, error.operator), (STATE_MEMORY, true, Some("join".into())));
+}
+
+#[tokio::test]
+async fn job_that_a_full_disk_refuses_outlasts_the_wait_for_room() {
+    let budget = MemoryBudget::new(BUDGET * MIB);
+    let mut neighbour = budget.of_job(JobId(1)).share();
+    neighbour.set(60 * MIB);
+    let mut task = Spilling::new(Held { is_disk_full: true, whole: 70, ..Held::default() });
+    task.runner.memory = budget.of_job(JobId(2)).share();
+    task.runner.memory_guard = MemoryGuard::new(Some(1));
+    let failed_try = (1..10).find(|_| {
+        task.clock.advance(SPILL_AGAIN);
+        task.runner.look_at_state().is_err()
+    });
+    assert_eq!(failed_try, Some(6));
 }
 
 #[tokio::test]

@@ -270,6 +270,10 @@ impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
         self.indexed.state_bytes() + self.blocks.iter().map(Blocks::size_bytes).sum::<usize>()
     }
 
+    fn self_counted_bytes(&self) -> usize {
+        self.bytes_in_memory().1
+    }
+
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
         if let Request::InputWatermarks(_) = request {
             self.indexed.provide(request);

@@ -12,7 +12,7 @@
 //! time have.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, UInt32Type};
@@ -28,7 +28,7 @@ use weir_core::{Batch, EventTime};
 use weir_operator_api::{OperatorContext, Result};
 use weir_state::layout::{Column, Layout, RestoredTables, key_groups};
 use weir_state::tagged_rows::{TaggedRowWriter, TaggedRows};
-use weir_state::{FrozenPiece, FrozenTable, StateError, StateTable};
+use weir_state::{CopiedBytes, CopiedShare, FrozenPiece, FrozenTable, StateError, StateTable};
 
 use crate::forgotten::Forgotten;
 use crate::join::codec::Codec;
@@ -143,6 +143,8 @@ pub(super) struct Block {
     median_time: i64,
     /// What looking through it has cost so far.
     cost: usize,
+    /// Shared with each checkpoint that holds its rows in memory.
+    left_behind: Arc<OnceLock<CopiedShare>>,
 }
 
 impl Block {
@@ -156,6 +158,11 @@ impl Block {
 
     fn bytes_in_memory(&self) -> usize {
         if matches!(self.place, Place::Memory(_)) { self.bytes } else { 0 }
+    }
+
+    /// Its rows leave the operator's memory. They count for as long as a checkpoint still holds them.
+    fn leave_memory(&mut self, copied: &CopiedBytes) {
+        std::mem::take(&mut self.left_behind).get_or_init(|| copied.add(self.bytes_in_memory()));
     }
 
     fn is_small(&self) -> bool {
@@ -227,6 +234,7 @@ pub(super) struct Blocks {
     format: Arc<Format>,
     blocks: Vec<Block>,
     writer: TaggedRowWriter,
+    copied: CopiedBytes,
     key_table: Layout,
     /// The names of the columns of the key, as that table has them.
     key_names: String,
@@ -264,6 +272,7 @@ impl Blocks {
             format: Arc::new(format),
             blocks: Vec::new(),
             writer: TaggedRowWriter::new(context.stores.clone()),
+            copied: context.stores.copied_bytes(),
             key_table: Layout::shared(KEY_TABLES[side], vec![Column::new("columns", DataType::Utf8)]),
             key_names: key.join(", "),
             forgotten: [
@@ -354,14 +363,16 @@ impl Blocks {
             _ => *rows.times().to_vec().select_nth_unstable(len / 2).1,
         };
         let (place, number) = (Place::Memory(rows), self.next_number);
-        self.blocks.push(Block { place, number, len, bytes, bounds, median_time, cost });
+        let left_behind = Arc::default();
+        self.blocks.push(Block { place, number, len, bytes, bounds, median_time, cost, left_behind });
         self.next_number += 1;
         self.row_count += len;
         self.bytes_in_memory += bytes;
     }
 
     fn take(&mut self, mut is_taken: impl FnMut(&Block) -> bool) -> Vec<Block> {
-        let taken: Vec<Block> = self.blocks.extract_if(.., |block| is_taken(block)).collect();
+        let mut taken: Vec<Block> = self.blocks.extract_if(.., |block| is_taken(block)).collect();
+        taken.iter_mut().for_each(|block| block.leave_memory(&self.copied));
         self.row_count -= taken.iter().map(Block::len).sum::<usize>();
         self.bytes_in_memory -= taken.iter().map(Block::bytes_in_memory).sum::<usize>();
         taken
@@ -466,7 +477,9 @@ impl Blocks {
             }
             let Place::Memory(rows) = &block.place else { continue };
             let packed = self.format.codec.pack(&rows.0.columns()[1..], block.len)?;
-            block.place = Place::Disk(self.writer.write(rows.tags(), |row| packed.get(row))?);
+            let on_disk = self.writer.write(rows.tags(), |row| packed.get(row))?;
+            block.leave_memory(&self.copied);
+            block.place = Place::Disk(on_disk);
             self.bytes_in_memory -= block.bytes;
         }
         Ok(())
@@ -483,7 +496,12 @@ impl Blocks {
         }
         let piece = |block: &Block| {
             let (format, place) = (Arc::clone(&self.format), block.place.clone());
-            FrozenPiece::Numbered(block.number, Arc::new(move || Ok(vec![format.table_rows(&place)?])))
+            let left_behind = Arc::clone(&block.left_behind);
+            let rows = move || {
+                let _counted_meanwhile = &left_behind;
+                Ok(vec![format.table_rows(&place)?])
+            };
+            FrozenPiece::Numbered(block.number, Arc::new(rows))
         };
         let pieces = self.blocks.iter().map(piece).collect();
         tables.push(FrozenTable { pieces, ..self.format.layout.table(Vec::new()).into() });

@@ -167,6 +167,24 @@ fn block_keeps_its_number_on_disk_and_frees_its_memory() {
 }
 
 #[test]
+fn spilled_block_counts_only_while_a_checkpoint_holds_it() {
+    let case = Case::new(Inner, FOREVER);
+    let (context, clock) = case.context();
+    let copied = context.stores.copied_bytes();
+    let join = crate::join::create(&case.join, &context).expect("it was planned");
+    let mut runner = Runner::new(join, &context, clock);
+    let block = format!("rows {} 0 0", "x".repeat(300_000));
+    runner.run(&block);
+    let frozen = runner.operator().freeze().expect("the store is there");
+    runner.run(&block);
+    assert_eq!(runner.operator().self_counted_bytes() / 300_000, 2);
+    runner.operator().spill().expect("the store is there");
+    assert_eq!(copied.get() / 300_000, 1);
+    drop(frozen);
+    assert_eq!(copied.get(), 0);
+}
+
+#[test]
 fn blocks_go_to_disk_one_step_at_a_time_and_are_still_found() {
     let case = Case::new(Inner, FOREVER);
     let (mut runner, key) = (case.runner(), "x".repeat(100_000));
