@@ -31,7 +31,7 @@ use crate::input::in_flight::RestoredChannel;
 /// Requests of one task that are under way at once.
 pub(super) const FETCHES: usize = 4;
 /// For so much memory of its own, a task makes one more request for keyed rows ahead. **Units**: bytes.
-const BUDGET_PER_FETCH: usize = 128 << 20;
+const BUDGET_PER_FETCH: usize = 16 << 20;
 /// A request takes further sections up to one part in this many of the memory of its task.
 const REQUEST_PART: usize = 64;
 /// Largest request for several sections; a local store reads into buffers of this size. **Units**: bytes.
@@ -47,11 +47,12 @@ pub struct Fetches {
 }
 
 /// The fetches of each task of a job. With few, the processor and the disk wait for each other. No budget
-/// counts them, and all tasks may be on one worker.
+/// counts them, and all tasks may be on one worker. So together they take at most an eighth of the budget,
+/// which is less than the buffers of checkpoints, or else a few sections each.
 pub fn fetches_for(budget_bytes: usize, task_count: usize) -> Fetches {
     let own_bytes = budget_bytes / task_count.max(1);
     Fetches {
-        count: (FETCHES + own_bytes / BUDGET_PER_FETCH).min(3 * FETCHES),
+        count: (FETCHES + own_bytes / BUDGET_PER_FETCH).min(2 * FETCHES),
         bytes: (own_bytes / REQUEST_PART).min(REQUEST_BYTES_MAX),
     }
 }

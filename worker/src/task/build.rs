@@ -305,7 +305,11 @@ impl TaskParts {
             Err(_) => TaskError::external(OPEN_TIMEOUT, "the worker is shutting down"),
         };
         let (at_once, sections) = beginning.await.map_err(gone)??;
-        let task_count = self.plan.vertices.iter().map(|vertex| vertex.parallelism as usize).sum();
+        // The tasks of sources seldom have keyed rows, so the others leave no memory to them.
+        let is_source = |vertex: &Vertex| vertex.operators[0].role == PlannedRole::Source;
+        let sharing =
+            self.plan.vertices.iter().filter(|vertex| !is_source(vertex) || is_source(self.vertex()));
+        let task_count = sharing.map(|vertex| vertex.parallelism as usize).sum();
         let (control, fetches) = (control.clone(), restore::fetches_for(budget.limit(), task_count));
         let rows = KeyedRestore::new(sections, SectionReader { store, range, control, fetches });
         Ok(TaskRestore { at_once, rows: Some(rows), native, left, budget })

@@ -33,8 +33,6 @@ use crate::{CheckpointError, Result, layout};
 const DIRECT_BYTES_MIN: usize = 1 << 20;
 /// Smaller ranges are read through the page cache. **Units**: bytes.
 const DIRECT_RANGE_BYTES_MIN: usize = 64 << 10;
-/// Larger ranges of a restore go into [`ReadBuffers`]. **Units**: bytes.
-const HUGE_RANGE_BYTES_MIN: u64 = 1 << 20;
 /// Linux's flag to bypass the page cache.
 const DIRECT: Option<i32> = if cfg!(not(target_os = "linux")) {
     None
@@ -171,9 +169,7 @@ impl RangeReader for LocalCheckpoints {
     }
 
     async fn read_briefly(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
-        let buffer =
-            if length >= HUGE_RANGE_BYTES_MIN { self.buffers.buffer() } else { ReadBuffer::default() };
-        self.read(object, start, length, buffer).await
+        self.read(object, start, length, self.buffers.for_range(length)).await
     }
 }
 

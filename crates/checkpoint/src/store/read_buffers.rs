@@ -1,5 +1,5 @@
-//! Buffers in huge pages for the large reads of a restore. `local` reads into them. It knows nothing of
-//! files.
+//! Buffers in huge pages for the large reads of a restore. `local` and `remote` read into them. It knows
+//! nothing of files.
 //!
 //! A disk takes a buffer piece by piece, and a virtual one was several times as fast with one piece as with
 //! hundreds. New huge pages have to be cleared, so reads that overlap hand their buffers on. All are freed
@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 /// A block of this size gets huge pages from the allocator of `weir`. Only those that are read into take
 /// memory. **Units**: bytes.
 const BUFFER_BYTES: usize = 8 << 20;
+/// Smaller ranges get a buffer of their own size. **Units**: bytes.
+const HUGE_RANGE_BYTES_MIN: u64 = 1 << 20;
 /// Most buffers that wait for a read. One that hangs keeps them.
 const SPARES_MAX: usize = 4;
 
@@ -33,7 +35,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ReadBuffers {
-    /// The buffer of a read that may still have to wait for its turn.
+    /// The buffer for a range of so many bytes, whose read may still have to wait for its turn.
+    pub(super) fn for_range(&self, length: u64) -> ReadBuffer {
+        if length >= HUGE_RANGE_BYTES_MIN { self.buffer() } else { ReadBuffer::default() }
+    }
+
     pub(super) fn buffer(&self) -> ReadBuffer {
         let mut current = locked(&self.0);
         let spares = current.upgrade().unwrap_or_default();

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::{Either, select};
 use object_store::path::Path;
@@ -22,6 +22,7 @@ use weir_s3::address::Cloud;
 use weir_s3::{BACKOFF, SignedRequests};
 
 use super::outcome::{Comparison, StoredBytes, classify};
+use super::read_buffers::{ReadBuffer, ReadBuffers};
 use super::verified::{self, RangeReader};
 use super::{CheckpointStore, ListedObject, READS_MAX, StoreOptions, check, unix_ms};
 use crate::error::Cause;
@@ -46,6 +47,7 @@ pub struct ObjectStoreCheckpoints {
     call_deadline: Duration,
     range_bytes: u64,
     permits: Arc<Semaphore>,
+    buffers: Arc<ReadBuffers>,
     clock: Arc<dyn Clock>,
     random: Arc<Mutex<Box<dyn Random>>>,
 }
@@ -85,6 +87,7 @@ impl ObjectStoreCheckpoints {
             call_deadline: options.call_deadline,
             range_bytes: options.range_bytes,
             permits: Arc::new(Semaphore::new(options.requests_in_flight_max.max(1))),
+            buffers: Arc::default(),
             clock,
             random: Arc::new(Mutex::new(random)),
         })
@@ -253,12 +256,15 @@ impl ObjectStoreCheckpoints {
         place: &str,
         range: Option<GetRange>,
         most: u64,
+        mut buffer: ReadBuffer,
     ) -> Result<(u64, Bytes)> {
         let error = |error| classify("get", place, error);
         let options = GetOptions { range, ..GetOptions::default() };
         let answer = self.store.get_opts(key, options).await.map_err(error)?;
         let length = answer.meta.size;
-        let mut bytes = BytesMut::new();
+        // A buffer that grows is copied several times, into pages that the system must clear.
+        let announced = answer.range.end.saturating_sub(answer.range.start);
+        let bytes = buffer.with_room(announced.min(most).min(verified::TRUSTED_BYTES_MAX) as usize);
         let mut chunks = answer.into_stream();
         while let Some(chunk) = chunks.try_next().await.map_err(error)? {
             bytes.extend_from_slice(&chunk);
@@ -267,28 +273,28 @@ impl ObjectStoreCheckpoints {
                 return Err(verified::torn(place.to_owned(), most, bytes.len() as u64));
             }
         }
-        Ok((length, bytes.freeze()))
+        Ok((length, Bytes::from_owner(buffer)))
     }
 
     async fn length(&self, key: &Path, place: &str) -> Result<u64> {
         Ok(self.store.head(key).await.map_err(|error| classify("head", place, error))?.size)
     }
-}
 
-#[async_trait]
-impl RangeReader for ObjectStoreCheckpoints {
-    fn place(&self, path: &str) -> String {
-        format!("{}/{path}", self.url)
-    }
-
-    async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+    /// As [`RangeReader::read_range`], with a buffer for each try.
+    async fn read_range_into(
+        &self,
+        object: &ObjectRef,
+        start: u64,
+        length: u64,
+        buffer: &(dyn Fn() -> ReadBuffer + Sync),
+    ) -> Result<Bytes> {
         let (key, place) = (self.key(&object.path)?, self.place(&object.path));
         let (key, place) = (&key, place.as_str());
         self.repeated("get", &object.path, || async move {
             let range = GetRange::Bounded(start..start + length);
             let (there, bytes) = match length {
                 0 => (self.length(key, place).await?, Bytes::new()),
-                _ => match self.read(key, place, Some(range), length).await {
+                _ => match self.read(key, place, Some(range), length, buffer()).await {
                     // 416: the object ends before the range starts.
                     Err(error @ CheckpointError::Refused { .. }) => match self.length(key, place).await {
                         Ok(there) if there != object.length => (there, Bytes::new()),
@@ -306,6 +312,21 @@ impl RangeReader for ObjectStoreCheckpoints {
             }
         })
         .await
+    }
+}
+
+#[async_trait]
+impl RangeReader for ObjectStoreCheckpoints {
+    fn place(&self, path: &str) -> String {
+        format!("{}/{path}", self.url)
+    }
+
+    async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+        self.read_range_into(object, start, length, &ReadBuffer::default).await
+    }
+
+    async fn read_briefly(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+        self.read_range_into(object, start, length, &|| self.buffers.for_range(length)).await
     }
 }
 
@@ -332,7 +353,8 @@ impl CheckpointStore for ObjectStoreCheckpoints {
         let (key, place) = (self.key(path)?, self.place(path));
         let (key, place) = (&key, place.as_str());
         let most = verified::small_bytes_max(MANIFEST_BYTES_MAX);
-        self.repeated("get", path, || async move { Ok(self.read(key, place, None, most).await?.1) }).await
+        let read = || async move { Ok(self.read(key, place, None, most, ReadBuffer::default()).await?.1) };
+        self.repeated("get", path, read).await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<ListedObject>> {

@@ -14,7 +14,7 @@ use crate::{CheckpointError, Result, layout, state_object};
 /// Ranges of one object that are read in parallel; the store also limits its requests.
 const RANGES_AT_ONCE: usize = 4;
 /// Most memory that is allocated from the length in a reference; more only as bytes arrive.
-const TRUSTED_BYTES_MAX: u64 = 64 << 20;
+pub(super) const TRUSTED_BYTES_MAX: u64 = 64 << 20;
 
 /// Reads ranges of objects.
 #[async_trait]
