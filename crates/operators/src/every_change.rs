@@ -207,6 +207,10 @@ impl Operator for EveryChange {
         self.inner.state_bytes()
     }
 
+    fn self_counted_bytes(&self) -> usize {
+        self.inner.self_counted_bytes()
+    }
+
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
         self.inner.provide(request);
     }

@@ -31,10 +31,10 @@ use crate::input::in_flight::RestoredChannel;
 /// Requests of one task that are under way at once.
 pub(super) const FETCHES: usize = 4;
 /// For so much memory of its own, a task makes one more request for keyed rows ahead. **Units**: bytes.
-const BUDGET_PER_FETCH: usize = 16 << 20;
+const BUDGET_PER_FETCH: usize = 32 << 20;
 /// A request takes further sections up to one part in this many of the memory of its task.
 const REQUEST_PART: usize = 64;
-/// Largest request for several sections; a local store reads into buffers of this size. **Units**: bytes.
+/// Largest request for several sections; the stores read into buffers of this size. **Units**: bytes.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// How far a task fetches keyed rows ahead.

@@ -69,7 +69,7 @@ fn only_tasks_with_much_memory_fetch_further_ahead() {
         let Fetches { count, bytes } = fetches_for(bytes, tasks);
         (count, bytes >> 10)
     });
-    assert_eq!(fetches, [(8, 1536), (4, 192), (8, 1024), (8, 8192)]);
+    assert_eq!(fetches, [(7, 1536), (4, 192), (6, 1024), (8, 8192)]);
 }
 
 #[test]
