@@ -187,6 +187,13 @@ impl Plans {
         queues
     }
 
+    /// Whether two sinks publish in step, so that rows which belong together must be in one checkpoint.
+    pub(super) fn has_sinks_in_step(&self) -> bool {
+        let queues = self.shared_queues();
+        let used = Vec::from_iter(self.sinks_writing_ahead().filter_map(|sink| queues.get(&sink)));
+        used.iter().enumerate().any(|(index, queue)| used[..index].contains(queue))
+    }
+
     /// The sinks for which a rescale is a risk, and which.
     pub(super) fn rescale_risks(&self) -> Vec<(OperatorUid, &'static str)> {
         let risk = |sink: &PlannedOperator| self.registry.sink(&sink.kind)?.rescale_risk(&sink.settings);

@@ -130,7 +130,9 @@ impl Master {
             // After an upgrade, a rescale or a move, the tasks that could replace a lost object are gone.
             checks_objects: request.is_some(),
             may_hold_changes: self.context.cluster.older_workers().is_empty()
-                && !self.context.cluster.has_older_site(),
+                && !self.context.cluster.has_older_site()
+                // One sink could hold a parent row back while the other publishes its child.
+                && !self.job.has_sinks_in_step(),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
                 // The first checkpoint past a snapshot ends its guard, so none of its rows may be in flight.
