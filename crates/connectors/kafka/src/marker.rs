@@ -208,6 +208,24 @@ impl MarkerGroup {
         error
     }
 
+    /// Waits until a broker answers for the group, or the group is refused, for about `time_max` at most.
+    /// Blocks its thread.
+    pub fn wait_for_broker(&self, time_max: Duration) {
+        let is_refusal = |error: KafkaError| {
+            error.rdkafka_error_code() == Some(RDKafkaErrorCode::GroupAuthorizationFailed)
+        };
+        for _ in 0..time_max.as_secs() {
+            let mut wanted = TopicPartitionList::new();
+            wanted.add_partition(&self.place.topic, 0);
+            let Err(error) = self.consumer.committed_offsets(wanted, Duration::from_secs(1)) else { return };
+            // A refusal of the search for that broker comes only as an event.
+            let event = self.consumer.poll(Duration::from_millis(50));
+            if is_refusal(error) || event.and_then(|event| event.err()).is_some_and(is_refusal) {
+                return;
+            }
+        }
+    }
+
     /// Waits before the brokers are asked again. Blocks its thread.
     pub fn pause(&self, pause: Duration) {
         let _ = self.consumer.poll(pause);

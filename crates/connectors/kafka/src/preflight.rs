@@ -254,9 +254,9 @@ fn try_transaction(settings: &SinkSettings, topic: &FoundTopic) -> Result<()> {
             return MarkerGroup::open(settings, &group)?.read(settings.timeout).map(drop);
         }
         // A new cluster needs a while to make the topic of its groups. A producer asks three times for the
-        // broker of its group, and then waits for ever; a reader goes on asking. The marker meets any error.
+        // broker of its group, and then waits for ever; a reader goes on asking.
         if !topic.replicas.has_internal {
-            _ = MarkerGroup::open(settings, &group)?.read(settings.timeout * 3);
+            MarkerGroup::open(settings, &group)?.wait_for_broker(settings.timeout * 3);
         }
         sender.begin()?;
         MarkerPlace::new(settings, &group).write(&sender, &Marker::default())?;
