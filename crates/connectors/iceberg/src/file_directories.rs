@@ -17,8 +17,9 @@ use weir_operator_api::SystemClock;
 use crate::catalog::Table;
 use crate::store::Store;
 
-/// Longest wait for a trial. A client without credentials, or without a route, tries for minutes.
-const TRIAL_TIME_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for a trial. A client without credentials, or without a route, tries for minutes, and
+/// three trials must fit well into the time in which a writer has to open.
+const TRIAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The directories that were tried, each with the reason if it takes no files. Clones share them.
 #[derive(Clone, Default)]
