@@ -82,6 +82,12 @@ impl Bucket {
             shown => shown,
         };
         if self.inner.client.mover.is_none() {
+            let staged = staged_path(path, &upload.id)?;
+            // Somebody may have discarded the blocks, and then this is the only copy. Its note stays too.
+            if shown.is_err() && self.size(&staged)?.is_some() {
+                tracing::warn!("'{}' keeps the rows of its part until the job ends", staged.display());
+                return shown;
+            }
             self.abort_staged(path, &upload.id)?;
             self.delete(&note_path(path, upload)?)?;
         }

@@ -25,6 +25,8 @@ fn take(bucket: &Bucket, path: &Path) {
 fn assert_not_shown_again(bucket: &Bucket, (path, upload): &Part) {
     assert_eq!(bucket.complete(path, upload).unwrap_err().code, "sink-part-lost", "{path:?}");
     assert_eq!(bucket.size(path).unwrap(), None, "{path:?}");
+    // As the sweep does.
+    bucket.remove(path).unwrap();
 }
 
 #[test]
@@ -54,6 +56,8 @@ fn blocks_are_committed_once(bucket: &Bucket, directory: &Path) {
     bucket.show_staged(path, upload).unwrap();
     take(bucket, path);
     assert!(!bucket.commit_blocks(path, upload, &noted).unwrap());
+    bucket.complete(path, upload).unwrap_err();
+    bucket.require_staged(path, upload).expect("it stays, in case the blocks were discarded");
     assert_not_shown_again(bucket, &(path.clone(), upload.clone()));
 
     let (path, upload) = &stage(bucket, directory.join("freezes-before-its-note.csv"));
