@@ -86,7 +86,7 @@ impl Places {
 fn token_files(profiles: &Path) -> Vec<PathBuf> {
     // Reading a pipe would wait.
     let text = profiles.is_file().then(|| fs::read_to_string(profiles).ok()).flatten().unwrap_or_default();
-    let settings = text.lines().filter_map(|line| line.split_once(['=', ':']));
+    let settings = text.split(['\n', '\r']).filter_map(|line| line.split_once(['=', ':']));
     let named = settings.filter(|(name, _)| name.trim().eq_ignore_ascii_case("web_identity_token_file"));
     named.map(|(_, file)| PathBuf::from(file.trim())).collect()
 }

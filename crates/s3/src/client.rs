@@ -179,7 +179,10 @@ pub(crate) struct ResolvedEndpoint {
 
 /// Amazon's certificates do not cover a host that begins with a bucket with dots.
 fn is_in_path(bucket: &str, options: &S3Options) -> bool {
-    options.path_style || options.endpoint.is_none() && bucket.contains('.')
+    let is_amazon = |url: &str| {
+        url.starts_with("https://") && endpoint_host(url.trim_end_matches('/')).is_ok_and(is_amazon_s3)
+    };
+    options.path_style || bucket.contains('.') && options.endpoint.as_deref().is_none_or(is_amazon)
 }
 
 /// Resolves the endpoint of a bucket from its options.
@@ -223,7 +226,7 @@ pub(crate) fn resolve_endpoint(
     }
     // The client expects the endpoint of the bucket itself, unless the bucket is in the path.
     let of_bucket = endpoint.replacen("://", &format!("://{bucket}."), 1);
-    let (address, bucket_url) = match options.path_style {
+    let (address, bucket_url) = match is_in_path(bucket, options) {
         true => (endpoint.to_owned(), format!("{endpoint}/{bucket}")),
         false => (of_bucket.clone(), of_bucket),
     };
@@ -305,6 +308,10 @@ mod tests {
             resolve_endpoint("logs.example", &S3Options::default(), &S3Environment::default()).unwrap();
         assert_eq!(found.bucket_url, "https://s3.us-east-1.amazonaws.com/logs.example");
         assert_eq!(found.unlocated, Some(("logs.example".to_owned(), true)));
+        for (endpoint, expected) in [("https://s3.amazonaws.com/", true), ("https://store.invalid", false)] {
+            let options = S3Options { endpoint: Some(endpoint.to_owned()), ..S3Options::default() };
+            assert_eq!(is_in_path("logs.example", &options), expected, "{endpoint}");
+        }
     }
 
     #[test]
