@@ -4,16 +4,17 @@
 //! ```text
 //! layers        become the filter of their table's sections; the table is offered to go on with them
 //! generations   are still on this worker, or are downloaded; each table is offered one
-//! the rest      generations that were not taken come as rows
+//! the rest      generations that were not taken come as rows; each further one is downloaded in its turn
 //! ```
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
 use weir_checkpoint::SectionRef;
-use weir_core::{CheckpointId, OperatorUid};
+use weir_core::{CheckpointId, KeyGroupRange, OperatorUid};
 use weir_state::native::{FILES_SUFFIX, IncomingFiles, IncomingLayers, LAYERS_SUFFIX, piece_of, renumbered};
 use weir_state::{Generation, Offer, StateError, StateScope, StateStores, StateTable};
 
@@ -52,6 +53,9 @@ pub(super) struct NativeRestore {
     pub(super) record: RestoreRecord,
 }
 
+/// A generation on the local disk, with its operator and its table without rows.
+type Untaken = (OperatorUid, StateTable, Generation);
+
 /// One file table of one operator, from all its old subtasks.
 struct FileTable {
     operator: OperatorUid,
@@ -78,6 +82,27 @@ impl FileTable {
         })
     }
 
+    /// Takes out all generations but the one with the most of the task's key groups. After an earlier
+    /// scale-up each may be as large as the whole old table, so the disk must not need to hold all at once.
+    fn take_other_generations(&mut self) -> Vec<FileTable> {
+        let wanted = self.sections.range();
+        let unread = self.sections.unread();
+        let mut ranges = Vec::from_iter(unread.sections().iter().map(|keyed| keyed.section.key_groups()));
+        ranges.sort_by_key(|groups| {
+            let overlap = groups.end.min(wanted.end).saturating_sub(groups.start.max(wanted.start));
+            (Reverse(overlap), groups.start)
+        });
+        ranges.dedup();
+        let other = |groups| FileTable {
+            operator: self.operator.clone(),
+            name: self.name.clone(),
+            of: self.of.clone(),
+            sections: self.sections.take(|keyed| keyed.section.key_groups() == groups),
+            pieces: WrittenPieces::new(),
+        };
+        ranges.into_iter().skip(1).map(other).collect()
+    }
+
     /// The rows of the next section.
     async fn read(&mut self, runner: &mut TaskRunner) -> Result<Option<Vec<RecordBatch>>, TaskError> {
         // Tasks share threads; others get their turn.
@@ -92,18 +117,31 @@ impl FileTable {
     }
 }
 
-/// The pieces of a generation as the table that has taken it names them; none if no table has. After a
-/// rescale, several generations may have the same piece among `read`, each under its own key groups.
+/// The pieces of a generation as the table that has taken it names them; none if no table has.
 fn taken_pieces(generation: &Generation, read: &WrittenPieces) -> WrittenPieces {
     let mut taken = WrittenPieces::new();
     let Some(groups) = generation.taken_for() else { return taken };
     for ((operator, table, number), sections) in read {
-        for section in sections.iter().filter(|section| section.key_groups() == generation.key_groups()) {
-            let key = (operator.clone(), table.clone(), renumbered(*number, groups));
-            taken.entry(key).or_default().push(section.regrouped(groups));
-        }
+        let key = (operator.clone(), table.clone(), renumbered(*number, groups));
+        taken.insert(key, sections.iter().map(|section| section.regrouped(groups)).collect());
     }
     taken
+}
+
+/// Gives an operator the rows of a generation that its `table` has not taken.
+async fn restore_as_rows(
+    runner: &mut TaskRunner,
+    (operator, table, generation): Untaken,
+    range: KeyGroupRange,
+) -> Result<(), TaskError> {
+    tracing::info!(%operator, table = %table.name, "state that was on disk is restored row by row");
+    for batch in generation.rows(range) {
+        let batches = vec![batch.map_err(|error| unreadable(&operator, error))?];
+        runner.wait_for_disk().await?;
+        runner.restore_rows(&operator, StateTable { batches, ..table.clone() })?;
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 fn failed(operator: &OperatorUid, error: StateError) -> TaskError {
@@ -135,13 +173,14 @@ impl NativeRestore {
             rows.sift(&table.operator, &table.of.name, &layers);
             all_layers.push(layers);
         }
-        for (operator, table, generation) in self.offer_all(runner, rows, left).await? {
-            tracing::info!(%operator, table = %table.name, "state that was on disk is restored row by row");
-            for batch in generation.rows(rows.range()) {
-                let batches = vec![batch.map_err(|error| unreadable(&operator, error))?];
-                runner.wait_for_disk().await?;
-                runner.restore_rows(&operator, StateTable { batches, ..table.clone() })?;
-                tokio::task::yield_now().await;
+        let (declined, others) = self.offer_all(runner, rows, left).await?;
+        for untaken in declined {
+            restore_as_rows(runner, untaken, rows.range()).await?;
+        }
+        for mut table in others {
+            for generation in self.download(runner, &mut table).await? {
+                let untaken = (table.operator.clone(), table.of.clone(), generation);
+                restore_as_rows(runner, untaken, rows.range()).await?;
             }
         }
         Ok(all_layers)
@@ -153,19 +192,21 @@ impl NativeRestore {
         self.record.history.lock().restored(self.record.checkpoint, pieces);
     }
 
-    /// Returns the generations that no table has taken.
+    /// Returns the generations that their tables have declined, and those that were not downloaded.
     async fn offer_all(
         &self,
         runner: &mut TaskRunner,
         rows: &mut KeyedRestore,
         mut left: Vec<KeptState>,
-    ) -> Result<Vec<(OperatorUid, StateTable, Generation)>, TaskError> {
+    ) -> Result<(Vec<Untaken>, Vec<FileTable>), TaskError> {
         let (mut whole, mut untaken) = (Vec::new(), Vec::new());
         let mut reusable = WrittenPieces::new();
+        let mut others = Vec::new();
         while let Some(mut table) = FileTable::take(rows, FILES_SUFFIX) {
             let all = table.sections.unread();
             let is_nameable = self.can_name_objects && table.sections.is_nameable();
             let own = left.extract_if(.., |kept| kept.stands_for(all.sections())).next();
+            others.extend(table.take_other_generations());
             let generations = match self.offer_kept(runner, &mut table, own)? {
                 Some(kept) => vec![kept],
                 None => self.offer_stored(runner, &mut table).await?,
@@ -189,7 +230,7 @@ impl NativeRestore {
         history.lock().restored(*checkpoint, reusable);
         // The task may fail again before its first checkpoint.
         runner.points.written((*checkpoint, *checkpoint), whole);
-        Ok(untaken)
+        Ok((untaken, others))
     }
 
     /// Offers the generation that the worker has kept. `None` if there is none, or it proves damaged.
@@ -213,8 +254,20 @@ impl NativeRestore {
         Ok(Some(generation))
     }
 
-    /// Downloads the generations of a table, and offers the first.
+    /// Downloads the generation of a table, and offers it.
     async fn offer_stored(
+        &self,
+        runner: &mut TaskRunner,
+        table: &mut FileTable,
+    ) -> Result<Vec<Generation>, TaskError> {
+        let generations = self.download(runner, table).await?;
+        if let Some(first) = generations.first() {
+            self.offer(runner, table, first)?;
+        }
+        Ok(generations)
+    }
+
+    async fn download(
         &self,
         runner: &mut TaskRunner,
         table: &mut FileTable,
@@ -226,11 +279,7 @@ impl NativeRestore {
                 runner.write_patiently(|| files.add(&rows).map_err(|error| failed(&operator, error))).await?;
             }
         }
-        let generations = files.finish().map_err(|error| failed(&operator, error))?;
-        if let Some(first) = generations.first() {
-            self.offer(runner, table, first)?;
-        }
-        Ok(generations)
+        files.finish().map_err(|error| failed(&operator, error))
     }
 
     fn offer(
