@@ -5,8 +5,7 @@
 //! Whoever submits a job writes its references. On a cluster that is somebody else than who runs the
 //! processes, and a job could once send any secret of its worker to its webhook, the keys of the checkpoint
 //! store among them. So whoever runs a process says in its environment which secrets jobs may use. What the
-//! process itself needs is never among them, except for credentials that a job may share with it, such as an
-//! identity in Azure that also logs in to Kafka. Those must be listed.
+//! process itself needs is never among them.
 
 use std::fs::{File, Metadata};
 use std::io::Read;
@@ -14,8 +13,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-use weir_operator_api::own_credentials;
 
 /// The environment variable that lists the secrets that jobs may use.
 const ALLOWED: &str = "WEIR_JOB_SECRETS";
@@ -103,33 +100,12 @@ pub fn look_up(reference: &str) -> Result<String, String> {
 /// **Errors**: why not, with the cure.
 pub fn allow(reference: &str) -> Result<(), String> {
     refuse_own(reference)?;
-    let list = match std::env::var(ALLOWED) {
-        Ok(list) => list,
-        Err(std::env::VarError::NotPresent) if TRUSTS_JOBS.load(Ordering::Relaxed) => return Ok(()),
-        Err(std::env::VarError::NotPresent) => ALLOWED_DEFAULT.to_owned(),
-        Err(error) => return Err(format!("{ALLOWED} cannot be read: {error}")),
-    };
-    check(reference, &list)?;
-    refuse_credentials(reference, &list)
-}
-
-/// The patterns of the default are meant for the secrets of jobs, also in a list that repeats them. Only
-/// another pattern gives jobs what the process logs in to a cloud with. May look at the disk.
-fn refuse_credentials(reference: &str, list: &str) -> Result<(), String> {
-    let is_credential = match reference.split_once(':') {
-        Some(("env", name)) => own_credentials::VARIABLES.contains(&name),
-        Some(("file", path)) => own_credentials::has_path(Path::new(path)),
-        _ => false,
-    };
-    let is_default = |pattern: &str| ALLOWED_DEFAULT.split(',').any(|default| default == pattern);
-    let is_listed = |pattern: &str| !is_default(pattern) && matches(pattern, reference);
-    if !is_credential || list.split(',').map(str::trim).any(is_listed) {
-        return Ok(());
+    match std::env::var(ALLOWED) {
+        Ok(list) => check(reference, &list),
+        Err(std::env::VarError::NotPresent) if TRUSTS_JOBS.load(Ordering::Relaxed) => Ok(()),
+        Err(std::env::VarError::NotPresent) => check(reference, ALLOWED_DEFAULT),
+        Err(error) => Err(format!("{ALLOWED} cannot be read: {error}")),
     }
-    Err(format!(
-        "Weir itself logs in to a cloud with it: give the secret another name, or have {reference} added to \
-         {ALLOWED} in the environment of this process"
-    ))
 }
 
 fn refuse_own(reference: &str) -> Result<(), String> {
@@ -200,26 +176,6 @@ mod tests {
             let checked = refuse_own(reference).and_then(|()| check(reference, list));
             assert_eq!(checked.is_ok(), is_allowed, "{reference} with '{list}'");
         }
-    }
-
-    #[test]
-    fn credentials_of_a_cloud_need_a_pattern_of_their_own() {
-        for (list, name, is_allowed) in [
-            (ALLOWED_DEFAULT, "AZURE_STORAGE_KEY", false),
-            (ALLOWED_DEFAULT, "AZURE_STORAGE_CONNECTION_STRING", false),
-            (ALLOWED_DEFAULT, "AZURE_STORAGE_SAS_TOKEN", false),
-            (ALLOWED_DEFAULT, "IDENTITY_HEADER", false),
-            (ALLOWED_DEFAULT, "AZURE_CLIENT_ID", true),
-            (ALLOWED_DEFAULT, "AZURE_EVENT_HUBS_KEY", true),
-            (ALLOWED_DEFAULT, "GOOGLE_CHAT_URL", true),
-            ("env:KAFKA_*, env:*", "AZURE_CLIENT_SECRET", false),
-            ("env:*, env:AZURE_CLIENT_SECRET", "AZURE_CLIENT_SECRET", true),
-            ("env:AZURE_CLIENT_*", "AZURE_CLIENT_SECRET", true),
-        ] {
-            let checked = refuse_credentials(&format!("env:{name}"), list);
-            assert_eq!(checked.is_ok(), is_allowed, "{name} with '{list}'");
-        }
-        assert!(allow("env:AZURE_STORAGE_KEY").is_ok(), "whoever runs their own job may use it");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Where this process finds its credentials for AWS, Google and Azure, so that the guards of files and of
-//! secrets keep jobs away. A job must not write there either: a profile can name a program, which Weir runs.
+//! Where this process finds its credentials for AWS, Google and Azure, so that the guards of files keep jobs
+//! away. A job must not write there either: a profile can name a program, which Weir runs.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
@@ -8,15 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use crate::job_files::resolved;
-
-/// The variables that hold a secret, besides those of AWS. Google's only name files.
-pub const VARIABLES: [&str; 5] = [
-    "AZURE_CLIENT_SECRET",
-    "AZURE_STORAGE_CONNECTION_STRING",
-    "AZURE_STORAGE_KEY",
-    "AZURE_STORAGE_SAS_TOKEN",
-    "IDENTITY_HEADER",
-];
 
 /// The variables that name a file with profiles.
 const PROFILE_VARIABLES: [&str; 2] = ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"];
