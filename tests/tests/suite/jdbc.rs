@@ -1,8 +1,9 @@
-//! What the planner tells the connector `jdbc`: conditions and the time zone. And what its sink tells the
-//! planner.
+//! What the planner tells the connector `jdbc`: conditions and the time zone. And what its sinks tell the
+//! planner and the coordinator.
 
+use serde_json::json;
 use weir_testkit::PostgresServer;
-use weir_tests::{Cluster, ClusterOptions, succeed};
+use weir_tests::{Cluster, ClusterOptions, command, succeed};
 
 /// The view fails if its third row is read.
 const TABLES: &str = "
@@ -57,4 +58,48 @@ fn conditions_and_the_zone_reach_the_database() {
          FROM v JOIN t FOR SYSTEM_TIME AS OF v.seen ON t.id = v.id WHERE v.id = 1");
     let written = database.psql("SELECT scanned, found, o.paid = t.paid FROM o JOIN t USING (id)");
     assert_eq!(written, "2025-06-01|2025-06-01|t");
+}
+
+const PARENTS_AND_CHILDREN: &str = "
+name: family
+operators:
+  - {uid: changes, kind: file_source, path: INPUT, format: debezium-json, schema: [id BIGINT, parent BIGINT]}
+  - {uid: parents, kind: filter, input: changes, predicate: parent IS NULL}
+  - {uid: children, kind: filter, input: changes, predicate: parent IS NOT NULL}
+  - {uid: parent, kind: jdbc_sink, input: parents, table: parent, key: [id], timeout: 5 s, LOGIN}
+  - {uid: child, kind: jdbc_sink, input: children, table: child, key: [id], timeout: 5 s, LOGIN}
+";
+
+/// Deletes make the sink of the parents wait, and the input is so fast that barriers are late.
+#[test]
+#[ignore = "make test-long"]
+fn parents_behind_a_delete_are_published_with_their_children() {
+    let database = PostgresServer::start();
+    database.psql(
+        "CREATE TABLE parent (id bigint PRIMARY KEY, parent bigint);
+         CREATE TABLE child (id bigint PRIMARY KEY, parent bigint REFERENCES parent)",
+    );
+    let mut changes = Vec::new();
+    for id in 1..=30_000 {
+        changes.push(json!({"op": "c", "after": {"id": id}}));
+        changes.push(json!({"op": "c", "after": {"id": id, "parent": id}}));
+        if id % 200 == 0 {
+            changes.push(json!({"op": "c", "after": {"id": -id}}));
+            changes.push(json!({"op": "d", "before": {"id": -id}}));
+        }
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let [input, job] = ["changes.json", "job.yaml"].map(|name| directory.path().join(name));
+    let lines = Vec::from_iter(changes.iter().map(ToString::to_string));
+    std::fs::write(&input, lines.join("\n")).expect("writes");
+    let login =
+        format!("url: '{}', user: postgres, password: '{}'", database.url(), database.password_reference());
+    let text = PARENTS_AND_CHILDREN.replace("INPUT", &input.display().to_string()).replace("LOGIN", &login);
+    std::fs::write(&job, text).expect("writes");
+
+    let mut run = command(&["local", "run", "-p", "1", "-Dexecution.checkpointing.interval=1s"]);
+    run.arg("-Drestart-strategy.type=none").arg(job);
+    succeed(run);
+    let counts = database.psql("SELECT (SELECT count(*) FROM parent), (SELECT count(*) FROM child)");
+    assert_eq!(counts, "30000|30000");
 }
