@@ -358,9 +358,16 @@ impl MemoryShare {
     }
 
     /// Whether the state of all jobs is far above the worker's limit, and the task's job is the largest.
-    /// Several jobs can have the worker killed before one of them is that large alone.
+    /// Several jobs can have the worker killed before one of them is that large alone. Once one is, only
+    /// state counts, so that the results of a neighbour do not shield it.
     pub fn is_job_to_blame(&self) -> bool {
-        self.budget.is_far_exceeded_by(self.budget.worker.total.state_bytes()) && self.is_job_largest()
+        let budget = &self.budget;
+        let far_over_bytes = (budget.limit / 100).saturating_mul(FAR_OVER_PERCENT);
+        if budget.count_others_above(far_over_bytes, MemoryUsage::state_bytes) > 0 {
+            return budget.count_others_above(budget.job_state_bytes(), MemoryUsage::state_bytes) == 0;
+        }
+        self.is_job_far_over_limit()
+            || budget.is_far_exceeded_by(budget.worker.total.state_bytes()) && self.is_job_largest()
     }
 
     /// Whether the task holds enough to be asked to spill.
@@ -468,6 +475,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn results_of_a_neighbour_do_not_shield_state_that_is_too_large_alone() {
+        let budget = MemoryBudget::new(100 << 20);
+        let [mut holder, mut emitter] = [1, 2].map(|job| budget.of_job(JobId(job)).share());
+        emitter.set(20 << 20);
+        emitter.set_result(40 << 20);
+        let blamed = [110, 130].map(|mib| {
+            holder.set(mib << 20);
+            [holder.is_job_to_blame(), emitter.is_job_to_blame()]
+        });
+        assert_eq!(blamed, [[false, true], [true, false]]);
+    }
 
     #[test]
     fn task_that_restores_does_not_wait_for_a_larger_one_to_spill() {

@@ -15,8 +15,10 @@ const VAIN_SPILLS_MAX: u32 = 3;
 /// On a full disk it takes more, so that the job which fills the disk fails first.
 const REFUSED_SPILLS_MAX: u32 = 6;
 const SPILL_GAP_MAX: Duration = Duration::from_secs(30);
-/// A smaller batch is no huge result. **Units**: bytes.
-const RESULT_BYTES_MIN: usize = 4 << 20;
+/// A smaller batch is no huge result: ordinary ones are cut at half of this. **Units**: bytes.
+const RESULT_BYTES_MIN: usize = 16 << 20;
+/// Results grow if they exceed the first by one part in this many. Less is the jitter of a steady job.
+const GROWTH_PART: usize = 8;
 /// For so long a huge result counts for its job.
 const RESULT_LASTS: Duration = Duration::from_secs(120);
 /// A peak of the process is not laid to results of less than one part in this many of the ceiling.
@@ -39,6 +41,8 @@ pub struct MemoryGuard {
 #[derive(Clone, Copy, Debug)]
 struct HugeResult {
     bytes: usize,
+    /// Of the first result in a row of ever larger ones.
+    first_bytes: usize,
     emitted_at: Duration,
     /// The peak of the process right after it.
     peak_bytes: u64,
@@ -68,7 +72,11 @@ impl MemoryGuard {
             return None;
         }
         let (peak_bytes, resident_bytes) = sizes()?;
-        let before = self.result.replace(HugeResult { bytes, emitted_at: now, peak_bytes })?;
+        let first_bytes = self.result.map_or(bytes, |result| result.first_bytes);
+        let before = self.result.replace(HugeResult { bytes, first_bytes, emitted_at: now, peak_bytes })?;
+        if bytes < first_bytes + first_bytes / GROWTH_PART {
+            return None;
+        }
         if peak_bytes > before.peak_bytes {
             return Some(peak_bytes);
         }
@@ -161,11 +169,12 @@ mod tests {
             let sizes = || Some((peak_mib << 20, 200 << 20));
             guard.note_batch(batch_mib << 20, Duration::from_secs(second), sizes).map(|bytes| bytes >> 20)
         };
-        assert_eq!([reached_mib(1, 300, 0), reached_mib(2, 350, 1)], [None; 2], "the batches are small");
+        assert_eq!([reached_mib(6, 300, 0), reached_mib(9, 350, 1)], [None; 2], "ordinary batches");
         assert_eq!(reached_mib(50, 400, 2), None, "it may be the only one");
         assert_eq!(reached_mib(60, 400, 3), Some(320), "the peak is an old one");
         assert_eq!(reached_mib(60, 410, 4), None, "the results do not grow");
         assert_eq!(reached_mib(70, 420, 600), None, "the last was long ago");
-        assert_eq!(reached_mib(71, 421, 601), Some(421));
+        assert_eq!(reached_mib(71, 421, 601), None, "a steady job varies as much");
+        assert_eq!(reached_mib(79, 422, 602), Some(422));
     }
 }

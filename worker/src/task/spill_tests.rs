@@ -294,13 +294,13 @@ async fn peak_fails_the_job_whose_results_grow_and_not_the_one_with_the_most_sta
         task.runner.memory_guard = MemoryGuard::new(Some(1));
         task
     });
-    emitter.emit(8).expect("one result is no danger");
+    emitter.emit(16).expect("one result is no danger");
     for _ in 0..4 {
         raise_peak();
         neighbour.emit(1).expect("neither the peak nor the size of the process is its own");
     }
-    let error = emitter.emit(9).expect_err("its results grow");
-    assert!(error.to_string().contains("growing results of 9 MiB"), "{error}");
+    let error = emitter.emit(19).expect_err("its results grow");
+    assert!(error.to_string().contains("growing results of 19 MiB"), "{error}");
     assert_eq!((error.code, error.is_final, error.operator), (STATE_MEMORY, true, Some("join".into())));
 }
 
