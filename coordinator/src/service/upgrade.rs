@@ -9,17 +9,19 @@ use crate::job::master::CoordinatorContext;
 use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::submit::{for_older_processes, whole_job};
 
+const OLDER_SITE_WARNING: &str = "the job has settings or corrections of SQL that 0.2 does not know, so a \
+    standby site of 0.2 cannot promote it. Upgrade that site, then add oldest-release=0.3 to WEIR_STANDBY";
+
 /// The job as the release before planned its script, with a warning, if the cluster has an older process.
 pub(super) async fn fitted(
     graph: v1::JobGraph,
     context: &CoordinatorContext,
 ) -> (v1::JobGraph, Vec<Problem>) {
     let earlier = for_older_processes(&graph);
-    if earlier == graph {
-        return (graph, Vec::new());
-    }
-    let Some(OlderProcess::Active { who, version }) = older_process_now(context).await else {
-        return (graph, Vec::new());
+    let older = if earlier == graph { None } else { older_process_now(context).await };
+    let Some(OlderProcess::Active { who, version }) = older else {
+        let is_stranded = context.cluster.has_older_site() && !new_fields(&graph).is_empty();
+        return (graph, if is_stranded { whole_job("", OLDER_SITE_WARNING.to_owned()) } else { Vec::new() });
     };
     let reason = format!(
         "{who} has version {version}, so the job runs as that release planned it. It may lose digits of a \
