@@ -57,6 +57,12 @@ pub(crate) async fn dispose(
         context.pins.release(sinks).await?;
     }
     let removed = match manifest.kind {
+        CheckpointKind::Savepoint if !is_whole => {
+            return Err(format!(
+                "the savepoint '{path}' has lost the list of its objects. Its output is released: delete its \
+                 directory yourself"
+            ));
+        }
         CheckpointKind::Savepoint => remove_savepoint(store.as_ref(), &manifest, &located.manifest).await,
         // The driver of the named job deletes the objects.
         CheckpointKind::Checkpoint if context.named.is_of_ended_run(path) => {
