@@ -27,7 +27,7 @@ impl Site {
         let (scenario, directory) = (plan.scenario, plan.directory.join("data").join(name));
         std::fs::create_dir_all(&directory)?;
         let server = |address| format!("s3.endpoint=http://{address};s3.path-style-access=true");
-        let standby = format!("site={name};dir=s3://{BUCKET}/copies;{}", server(copies));
+        let standby = format!("site={name};dir=s3://{BUCKET}/copies;oldest-release=0.3;{}", server(copies));
         let defaults =
             format!("execution.checkpointing.dir=s3://{BUCKET}/{name};{}", server(store.address()));
         let own = [("WEIR_STANDBY", &*standby), ("WEIR_JOB_DEFAULTS", &defaults), PASSWORDS[0]];

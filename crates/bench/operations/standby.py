@@ -55,7 +55,7 @@ def measure(options: argparse.Namespace, copies: bool) -> dict[str, float]:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.out))).resolve()
         own, second = (s3_server(directory / name, stack) for name in ("own", "second"))
         os.environ["WEIR_JOB_DEFAULTS"] = f"execution.checkpointing.dir=s3://weir/checkpoints;{own}"
-        os.environ["WEIR_STANDBY"] = f"site=east;dir=s3://weir/copies;{second}" if copies else ""
+        os.environ["WEIR_STANDBY"] = f"site=east;dir=s3://weir/copies;oldest-release=0.3;{second}" if copies else ""
         cluster = Cluster(options.weir.resolve(), directory, stack)
         cluster.apply(SCRIPT.format(keys=options.keys))
         time.sleep(options.seconds / 7)

@@ -298,7 +298,7 @@ fn job_runs_through_an_outage_of_the_bucket_and_a_new_leader_catches_up() {
     let [mut east, west] = ["east", "west"].map(|name| {
         let store = format!("s3.endpoint=http://{};s3.path-style-access=true", server.address());
         let environment = [
-            ("WEIR_STANDBY", &*format!("site={name};dir=s3://{BUCKET}/copies;{store}")),
+            ("WEIR_STANDBY", &*format!("site={name};dir=s3://{BUCKET}/copies;oldest-release=0.3;{store}")),
             ("WEIR_STANDBY_AWS_ACCESS_KEY_ID", ACCESS_KEY),
             ("WEIR_STANDBY_AWS_SECRET_ACCESS_KEY", SECRET_KEY),
             ("AWS_SECRET_ACCESS_KEY", "of-another-store"),
