@@ -15,8 +15,9 @@ use crate::task_key::TaskKey;
 
 /// Every large spill slows its job down for a moment. That is no shortage yet.
 const SLOWED_MIN: Duration = Duration::from_secs(5);
-/// A task that needs the disk tries it more often than this.
-const REFUSAL_LASTS: Duration = Duration::from_secs(15);
+/// A task that needs the disk tries it every ten seconds. On a busy worker a try comes much later, and must
+/// not begin the wait anew.
+const REFUSAL_LASTS: Duration = Duration::from_secs(30);
 /// How long a job waits for the disk before the one that fills it fails.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -211,6 +212,17 @@ mod tests {
         assert_eq!((second, job, error.code, error.is_final), (30, LARGE, STATE_DISK, true));
         assert_eq!(error.operator, Some("join".into()));
         assert!(error.to_string().contains("The job 'large' has 800 MiB"), "{error}");
+    }
+
+    #[test]
+    fn late_tries_of_a_busy_job_are_one_wait() {
+        let mut shortages = Shortages::default();
+        let mut jobs = jobs(800, 100);
+        let evicted_at = (0..120_u64).find(|second| {
+            jobs.get_mut(&SMALL).unwrap().refused_at = Some(Duration::from_secs(second / 25 * 25));
+            shortages.look(&jobs, || true, Duration::from_secs(*second)).1.is_some()
+        });
+        assert_eq!(evicted_at, Some(50));
     }
 
     #[test]
