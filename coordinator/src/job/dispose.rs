@@ -59,8 +59,7 @@ pub(crate) async fn dispose(
     let removed = match manifest.kind {
         CheckpointKind::Savepoint if !is_whole => {
             return Err(format!(
-                "the savepoint '{path}' has lost the list of its objects. Its output is released: delete its \
-                 directory yourself"
+                "the savepoint '{path}' has lost the list of its objects: delete its directory yourself"
             ));
         }
         CheckpointKind::Savepoint => remove_savepoint(store.as_ref(), &manifest, &located.manifest).await,

@@ -9,19 +9,17 @@ use crate::job::master::CoordinatorContext;
 use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::submit::{for_older_processes, whole_job};
 
-const OLDER_SITE_WARNING: &str = "the job has settings or corrections of SQL that 0.2 does not know, so a \
-    standby site of 0.2 cannot promote it. Upgrade that site, then add oldest-release=0.3 to WEIR_STANDBY";
-
 /// The job as the release before planned its script, with a warning, if the cluster has an older process.
 pub(super) async fn fitted(
     graph: v1::JobGraph,
     context: &CoordinatorContext,
 ) -> (v1::JobGraph, Vec<Problem>) {
     let earlier = for_older_processes(&graph);
-    let older = if earlier == graph { None } else { older_process_now(context).await };
-    let Some(OlderProcess::Active { who, version }) = older else {
-        let is_stranded = context.cluster.has_older_site() && !new_fields(&graph).is_empty();
-        return (graph, if is_stranded { whole_job("", OLDER_SITE_WARNING.to_owned()) } else { Vec::new() });
+    if earlier == graph {
+        return (graph, Vec::new());
+    }
+    let Some(OlderProcess::Active { who, version }) = older_process_now(context).await else {
+        return (graph, Vec::new());
     };
     let reason = format!(
         "{who} has version {version}, so the job runs as that release planned it. It may lose digits of a \
@@ -32,6 +30,16 @@ pub(super) async fn fitted(
         weir_proto::VERSION
     );
     (earlier, whole_job("", reason))
+}
+
+/// A warning for a revision with a new setting, if a standby site may run the release before.
+pub(super) fn standby_risks(graph: &v1::JobGraph, context: &CoordinatorContext) -> Vec<Problem> {
+    if !context.cluster.has_older_site() || new_fields(graph).is_empty() {
+        return Vec::new();
+    }
+    let reason = "the job has settings or corrections of SQL that 0.2 does not know, so a standby site of \
+                  0.2 cannot promote it. Upgrade that site, then add oldest-release=0.3 to WEIR_STANDBY";
+    whole_job("", reason.to_owned())
 }
 
 /// A problem for each new setting of the job, if the cluster has an older process.

@@ -560,7 +560,9 @@ mod tests {
     fn copies_of_huge_results_count_for_the_blame_until_their_tasks_end() {
         let budget = MemoryBudget::new(100 << 20);
         let mut neighbour = budget.of_job(JobId(1)).share();
-        neighbour.set(130 << 20);
+        neighbour.set(110 << 20);
+        let mut small = budget.of_job(JobId(3)).share();
+        small.set(20 << 20);
         let mut emitters = [2, 2].map(|job| budget.of_job(JobId(job)).share());
         for emitter in &mut emitters {
             assert!(neighbour.is_job_to_blame());

@@ -188,6 +188,7 @@ impl NamedJobs {
                     application.revision.shown.one_way.clone_from(&one_way);
                     (answer.verdicts, answer.one_way) = (judgement.verdicts, one_way);
                     risks.extend(judgement.risks);
+                    risks.extend(upgrade::standby_risks(&graph, &self.context));
                 }
                 Err(Rejection { problems, verdicts, .. }) => {
                     let (problems, warnings) = (placed(&problems), placed(&risks));
