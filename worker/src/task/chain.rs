@@ -47,8 +47,8 @@ use crate::task_key::Fingerprint;
 
 mod blame;
 mod output;
-mod sizes;
 pub(super) mod restore;
+mod sizes;
 
 /// Most stack that a chain needs per operator, also in a debug build: each operator calls the next.
 const OPERATOR_STACK_BYTES: usize = 16 * 1024;
