@@ -1,4 +1,5 @@
 //! A sink that is ahead of a slow one does not publish its lead again, whoever goes on with its output.
+//! Sinks that publish in step have no lead.
 
 use std::path::Path;
 
@@ -21,15 +22,19 @@ fn job_with_two_sinks() -> v1::JobGraph {
     graph
 }
 
+/// Skips the orders that limit the input of a slow sink.
+async fn next_trigger(worker: &mut FakeWorker) -> v1::TriggerCheckpoint {
+    loop {
+        if let Order::TriggerCheckpoint(trigger) = worker.next().await.expect("the stream goes on") {
+            return trigger;
+        }
+    }
+}
+
 /// Answers the next checkpoint. Nothing is confirmed, so both sinks repeat the output of all earlier ones.
 async fn commit(served: &Served, worker: &mut FakeWorker, deploy: &v1::Deploy) {
     interval(served);
-    // The slow sink also gets orders that limit its input.
-    let checkpoint = loop {
-        if let Order::TriggerCheckpoint(trigger) = worker.next().await.expect("the stream goes on") {
-            break trigger.checkpoint_id;
-        }
-    };
+    let checkpoint = next_trigger(worker).await.checkpoint_id;
     let output = |id: u64| OutputState { checkpoint: CheckpointId(id), ..Value::Text(id.to_string()).into() };
     let committables = (1..=checkpoint).map(output).collect();
     let sink = SubtaskState { committables, ..SubtaskState::new(SubtaskIndex(0)) };
@@ -104,4 +109,23 @@ async fn job_that_starts_from_the_checkpoint_gets_only_what_was_not_published() 
     assert_eq!(parts(&order_to_publish(&mut worker, FAST).await), ["3"]);
     assert_eq!(parts(&order_to_publish(&mut worker, SLOW).await), ["1", "2", "3"]);
     served.kill();
+}
+
+#[tokio::test]
+async fn barriers_overtake_no_rows_of_sinks_that_publish_in_step() {
+    for (sinks_in_step, is_aligned) in [(1, false), (2, true)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut served = Served::start_mortal(dir.path()).await;
+        let mut worker = FakeWorker::attach(&served, "a", 1).await;
+        let mut graph = job_with_two_sinks();
+        for sink in &mut graph.operators[1..=sinks_in_step] {
+            "fake_sink_in_step".clone_into(&mut sink.kind);
+        }
+        let id = served.submit(graph).await;
+        worker.run_alone().await;
+        served.until_state(&id, JobState::Running, |_| {}).await;
+        interval(&served);
+        assert_eq!(next_trigger(&mut worker).await.is_aligned, is_aligned);
+        served.kill();
+    }
 }

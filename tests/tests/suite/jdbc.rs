@@ -70,7 +70,8 @@ operators:
   - {uid: child, kind: jdbc_sink, input: children, table: child, key: [id], timeout: 5 s, LOGIN}
 ";
 
-/// Deletes make the sink of the parents wait, and the input is so fast that barriers are late.
+/// Deletes make the sink of the parents wait, and the input is so fast that barriers are late. Each sink has
+/// an exchange of its own.
 #[test]
 #[ignore = "make test-long"]
 fn parents_behind_a_delete_are_published_with_their_children() {
@@ -97,8 +98,9 @@ fn parents_behind_a_delete_are_published_with_their_children() {
     let text = PARENTS_AND_CHILDREN.replace("INPUT", &input.display().to_string()).replace("LOGIN", &login);
     std::fs::write(&job, text).expect("writes");
 
-    let mut run = command(&["local", "run", "-p", "1", "-Dexecution.checkpointing.interval=1s"]);
-    run.arg("-Drestart-strategy.type=none").arg(job);
+    let mut run = command(&["local", "run", "-p", "2", "-Dexecution.checkpointing.interval=1s"]);
+    run.args(["-Drestart-strategy.type=none", "-Dexecution.checkpointing.aligned-checkpoint-timeout=1ms"]);
+    run.arg(job);
     succeed(run);
     let counts = database.psql("SELECT (SELECT count(*) FROM parent), (SELECT count(*) FROM child)");
     assert_eq!(counts, "30000|30000");

@@ -130,11 +130,11 @@ impl Master {
             // After an upgrade, a rescale or a move, the tasks that could replace a lost object are gone.
             checks_objects: request.is_some(),
             may_hold_changes: self.context.cluster.older_workers().is_empty()
-                && !self.context.cluster.has_older_site()
-                // One sink could hold a parent row back while the other publishes its child.
-                && !self.job.has_sinks_in_step(),
+                && !self.context.cluster.has_older_site(),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
+                // A barrier could overtake a parent row, and publish its child without it.
+                || self.job.has_sinks_in_step()
                 // The first checkpoint past a snapshot ends its guard, so none of its rows may be in flight.
                 || snapshots.iter().any(|snapshot| !snapshot.is_over)
                 // Only the failing revision could process its rows in flight, so no rollback would help.

@@ -126,12 +126,18 @@ impl SourceFactory for FakeSource {
     }
 }
 
-struct FakeSink;
+struct FakeSink {
+    is_in_step: bool,
+}
 
 #[async_trait]
 impl SinkFactory for FakeSink {
     fn kind(&self) -> &'static str {
-        "fake_sink"
+        if self.is_in_step { "fake_sink_in_step" } else { "fake_sink" }
+    }
+
+    fn publishes_in_step(&self) -> bool {
+        self.is_in_step
     }
 
     fn add_defaults_without_checkpoints(&self, settings: &mut BTreeMap<String, Value>) {
@@ -235,7 +241,10 @@ impl Served {
         std::fs::write(data_dir.join("life"), [life]).expect("the directory is there");
         config.seed = Some(life.into());
         let bound = loop {
-            let registry = Registry::default().with_source(FakeSource).with_sink(FakeSink);
+            let registry = Registry::default()
+                .with_source(FakeSource)
+                .with_sink(FakeSink { is_in_step: false })
+                .with_sink(FakeSink { is_in_step: true });
             let (config, handle): (_, Arc<dyn Clock>) = (config.clone(), Arc::new(clock.clone()));
             let bound = threads.spawn(Coordinator::bind(config, registry, handle)).await.expect("no panic");
             match bound {
