@@ -421,6 +421,7 @@ impl TaskRunner {
         while self.chain.spill_oldest() {
             self.measure_state();
             if goal == SpillGoal::Enough && !self.memory.must_spill() {
+                self.end_wait_for_disk();
                 return Ok(());
             }
             // While a checkpoint holds what has left, more would not help.
@@ -514,6 +515,11 @@ impl TaskRunner {
         }
     }
 
+    /// Otherwise several short waits would count as a long one, which fails the job that fills the disk.
+    fn end_wait_for_disk(&self) {
+        *self.counters.account.refused_at.lock() = None;
+    }
+
     fn measure_state(&mut self) {
         let bytes = self.chain.state_bytes();
         let freezable_bytes = bytes.saturating_sub(self.chain.self_counted_bytes());
@@ -545,6 +551,7 @@ impl TaskRunner {
             }
             Ok(()) if self.chain.is_unfinished() => {}
             Ok(()) => {
+                self.end_wait_for_disk();
                 self.memory.has_spilled();
                 self.warn_of_unspillable_state();
             }

@@ -202,6 +202,19 @@ async fn full_disk_frees_kept_files_and_is_a_warning_of_the_job() {
 }
 
 #[tokio::test]
+async fn spill_that_works_ends_the_wait_for_the_disk() {
+    for (in_parts, whole) in [(BUDGET + 5, 0), (0, BUDGET + 5)] {
+        let mut task = Spilling::new(Held { is_disk_full: true, whole, ..Held::default() });
+        task.grow(in_parts);
+        assert!(task.runner.counters.account.refused_at.lock().is_some());
+        task.held.lock().is_disk_full = false;
+        task.clock.advance(SPILL_AGAIN);
+        assert!(task.grow(0) > 0);
+        assert_eq!(*task.runner.counters.account.refused_at.lock(), None);
+    }
+}
+
+#[tokio::test]
 async fn spill_that_can_never_work_fails_the_task() {
     let mut task = Spilling::new(Held { has_no_disk: true, whole: BUDGET + 5, ..Held::default() });
     task.clock.advance(STATE_INTERVAL);
