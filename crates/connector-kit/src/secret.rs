@@ -4,8 +4,8 @@
 //!
 //! Whoever submits a job writes its references. On a cluster that is somebody else than who runs the
 //! processes, and a job could once send any secret of its worker to its webhook, the keys of the checkpoint
-//! store among them. So whoever runs a process says in its environment which secrets jobs may use. What the
-//! process itself needs is never among them.
+//! store among them. So whoever runs a process says in its environment which secrets jobs may use. Variables
+//! that begin with `AWS_` or `WEIR_` are never among them.
 
 use std::fs::{File, Metadata};
 use std::io::Read;
