@@ -113,7 +113,7 @@ pub struct TaskAccount {
     pub disks: Vec<DiskAccount>,
     /// The operator with the most state in memory, and its bytes; `None` while the task has little.
     pub largest_state: Mutex<Option<(OperatorUid, usize)>>,
-    /// When a full disk last refused a write, monotonic.
+    /// When a full disk last refused a write for which the task still waits, monotonic.
     pub refused_at: Mutex<Option<Duration>>,
     /// The size of all state that it is to restore. **Units**: bytes.
     pub restore_bytes: OnceLock<u64>,

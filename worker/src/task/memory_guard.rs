@@ -34,6 +34,8 @@ pub struct MemoryGuard {
     /// Spills in a row that have begun above the ceiling, and the time of the last.
     vain_spills: u32,
     spilled_at: Duration,
+    /// When a full disk last refused a write. Those tries stay in the count after the disk has room again.
+    refused_at: Option<Duration>,
     /// The largest of the task's recent huge results.
     result: Option<HugeResult>,
 }
@@ -52,6 +54,10 @@ impl MemoryGuard {
     /// Without a ceiling, it fails no job.
     pub fn new(ceiling_bytes: Option<u64>) -> Self {
         MemoryGuard { ceiling_bytes, ..MemoryGuard::default() }
+    }
+
+    pub(super) fn note_refusal(&mut self, now: Duration) {
+        self.refused_at = Some(now);
     }
 
     /// Whether a result of the task counts for its job.
@@ -110,7 +116,7 @@ impl TaskRunner {
     ///
     /// **Errors**: the process is above its ceiling for this job's state, and spills have not helped.
     pub(super) fn check_ceiling(&mut self, now: Duration) -> Result<(), TaskError> {
-        let is_refused = self.counters.account.refused_at.lock().is_some_and(|at| now <= at + SPILL_GAP_MAX);
+        let is_refused = self.memory_guard.refused_at.is_some_and(|at| now <= at + SPILL_GAP_MAX);
         let may_wait = is_refused && !self.memory.is_job_far_over_limit();
         let spills_max = if may_wait { REFUSED_SPILLS_MAX } else { VAIN_SPILLS_MAX };
         let guard = &mut self.memory_guard;

@@ -521,6 +521,7 @@ async fn download_waits_for_a_full_disk_and_warns() {
         clock.advance(SPILL_AGAIN);
         restoring.await;
     }
+    assert_eq!(*next.runner.counters.account.refused_at.lock(), None, "it still counts as waiting");
     next.assert_counts();
 }
 

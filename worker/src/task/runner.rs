@@ -410,7 +410,11 @@ impl TaskRunner {
         self.measure_state();
         self.check_results(now)?;
         let was_all = self.spilling.take() == Some(SpillGoal::All);
-        if !(self.is_short(MemoryShare::must_spill) || was_all) || now < self.spill_after {
+        if !(self.is_short(MemoryShare::must_spill) || was_all) {
+            self.end_wait_for_disk();
+            return Ok(());
+        }
+        if now < self.spill_after {
             return Ok(());
         }
         if !was_all {
@@ -419,9 +423,9 @@ impl TaskRunner {
         let goal = if was_all || self.memory.pause().is_some() { SpillGoal::All } else { SpillGoal::Enough };
         let mut held_bytes = self.memory.job_bytes();
         while self.chain.spill_oldest() {
+            self.end_wait_for_disk();
             self.measure_state();
             if goal == SpillGoal::Enough && !self.memory.must_spill() {
-                self.end_wait_for_disk();
                 return Ok(());
             }
             // While a checkpoint holds what has left, more would not help.
@@ -500,17 +504,20 @@ impl TaskRunner {
                 self.counters.watch(TaskActivity::BackPressured, self.clock.sleep(SPILL_AGAIN)).await;
             }
         }
+        self.end_wait_for_disk();
         Ok(())
     }
 
     /// Only the text of a disk's error is sure to quote no row.
-    fn warn(&self, consequence: &str, error: &TaskError) {
+    fn warn(&mut self, consequence: &str, error: &TaskError) {
         tracing::warn!("{consequence}: {error}");
         if error.code == STATE_STORE {
             self.chain.warn(consequence, error);
             let is_full = |text: &String| DISK_FULL_TEXTS.iter().any(|full| text.contains(full));
             if error.chain.iter().any(is_full) {
-                *self.counters.account.refused_at.lock() = Some(self.clock.monotonic());
+                let now = self.clock.monotonic();
+                *self.counters.account.refused_at.lock() = Some(now);
+                self.memory_guard.note_refusal(now);
             }
         }
     }

@@ -203,8 +203,9 @@ async fn full_disk_frees_kept_files_and_is_a_warning_of_the_job() {
 
 #[tokio::test]
 async fn spill_that_works_ends_the_wait_for_the_disk() {
-    for (in_parts, whole) in [(BUDGET + 5, 0), (0, BUDGET + 5)] {
+    for (in_parts, whole) in [(BUDGET + 5, 0), (2 * BUDGET, 0), (0, BUDGET + 5)] {
         let mut task = Spilling::new(Held { is_disk_full: true, whole, ..Held::default() });
+        task.held.lock().slow_disk = Some(task.clock.clone());
         task.grow(in_parts);
         assert!(task.runner.counters.account.refused_at.lock().is_some());
         task.held.lock().is_disk_full = false;
@@ -212,6 +213,32 @@ async fn spill_that_works_ends_the_wait_for_the_disk() {
         assert!(task.grow(0) > 0);
         assert_eq!(*task.runner.counters.account.refused_at.lock(), None);
     }
+}
+
+#[tokio::test]
+async fn task_that_need_not_spill_any_more_waits_for_no_disk() {
+    let mut task = Spilling::new(Held { is_disk_full: true, ..Held::default() });
+    task.grow(BUDGET + 5);
+    task.held.lock().in_parts = 1;
+    task.grow(0);
+    assert_eq!(*task.runner.counters.account.refused_at.lock(), None);
+}
+
+#[tokio::test]
+async fn tries_that_a_full_disk_has_refused_fail_no_job_once_it_has_room() {
+    let mut task = Spilling::new(Held { is_disk_full: true, ..Held::default() });
+    let budget = MemoryBudget::new(BUDGET * MIB);
+    let mut neighbour = budget.of_job(JobId(2)).share();
+    neighbour.set(BUDGET * MIB);
+    task.runner.memory = budget.of_job(JobId(1)).share();
+    task.runner.memory_guard = MemoryGuard::new(Some(1));
+    for is_disk_full in [true, true, false, false] {
+        task.held.lock().is_disk_full = is_disk_full;
+        task.held.lock().in_parts = BUDGET + 10;
+        task.clock.advance(SPILL_AGAIN);
+        task.grow(0);
+    }
+    assert_eq!(task.held.lock().written, 2 * (BUDGET + 10));
 }
 
 #[tokio::test]
