@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The environment variable that lists the secrets that jobs may use.
 const ALLOWED: &str = "WEIR_JOB_SECRETS";
-/// What jobs may use when it is not set: all variables but those of the process, and the files that Docker
-/// and Kubernetes mount as secrets. Those deeper in the directory identify the process itself, to clouds too.
+/// What jobs may use when it is not set: all variables but [`OWN`], and the files that Docker and Kubernetes
+/// mount as secrets. Those deeper in the directory identify the process itself, to clouds too.
 const ALLOWED_DEFAULT: &str = "env:*,file:/run/secrets/*";
 /// How the variables begin that the process itself uses. No list can allow them.
 const OWN: [&str; 2] = ["AWS_", "WEIR_"];
@@ -69,8 +69,8 @@ fn read(path: &str) -> std::io::Result<String> {
 }
 
 /// From now on this process runs only jobs and commands of the person who has started it. They may use all
-/// secrets but those of Weir itself, unless the environment lists some. A server for others must not call
-/// this.
+/// files, and all variables but those that begin with `AWS_` or `WEIR_`, unless the environment lists some. A
+/// server for others must not call this.
 pub fn trust_jobs() {
     TRUSTS_JOBS.store(true, Ordering::Relaxed);
 }

@@ -315,6 +315,8 @@ impl Master {
         let mut text = format!("{} went to {}{more}", tasks(placement.len()), named.join(", "));
         if !may_overtake(&self.job.plan) {
             text += &format!("; with over {OVERTAKING_CHANNELS_MAX} channels, all checkpoints are aligned");
+        } else if self.job.has_sinks_in_step() {
+            text += "; since several sinks publish in step, all checkpoints are aligned";
         }
         self.tell(event(EventKind::Scheduled, text));
     }
