@@ -411,7 +411,10 @@ impl TaskRunner {
         self.check_results(now)?;
         let was_all = self.spilling.take() == Some(SpillGoal::All);
         if !(self.is_short(MemoryShare::must_spill) || was_all) {
-            self.end_wait_for_disk();
+            // While the worker is short, it may only be the turn of a larger subtask.
+            if !self.memory.is_exceeded() || !self.memory.may_have_to_spill() {
+                self.end_wait_for_disk();
+            }
             return Ok(());
         }
         if now < self.spill_after {

@@ -225,6 +225,20 @@ async fn task_that_need_not_spill_any_more_waits_for_no_disk() {
 }
 
 #[tokio::test]
+async fn task_waits_on_for_the_disk_while_a_larger_subtask_has_its_turn() {
+    let mut task = Spilling::new(Held { is_disk_full: true, ..Held::default() });
+    let budget = MemoryBudget::new(BUDGET * MIB);
+    let mut sibling = budget.share();
+    task.runner.memory = budget.share();
+    sibling.set(52 * MIB);
+    task.grow(54);
+    sibling.set(58 * MIB);
+    task.grow(0);
+    assert!(!task.runner.memory.must_spill());
+    assert!(task.runner.counters.account.refused_at.lock().is_some());
+}
+
+#[tokio::test]
 async fn tries_that_a_full_disk_has_refused_fail_no_job_once_it_has_room() {
     let mut task = Spilling::new(Held { is_disk_full: true, ..Held::default() });
     let budget = MemoryBudget::new(BUDGET * MIB);
