@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "RocksDB lives on the real clock")]
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use weir_state::{StateSpace, StateStores};
@@ -37,6 +38,33 @@ fn dropped_space_frees_the_disk_without_further_writes_and_beside_an_older_one()
     assert_has(&kept, 1);
     drop(kept);
     assert!(eventually(|| !directory.path().join("tables/0").exists()));
+}
+
+fn oldest_blob_file(directory: &Path) -> Option<PathBuf> {
+    let files = std::fs::read_dir(directory.join("tables/0")).expect("it is there");
+    let paths = files.map(|file| file.expect("it is listed").path());
+    paths.filter(|path| path.extension().is_some_and(|ending| ending == "blob")).min()
+}
+
+#[test]
+fn blocks_are_rewritten_only_when_there_is_garbage() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let stores = StateStores::on_disk(directory.path().to_owned(), 1 << 20);
+    let space = stores.space().expect("it opens");
+    // In this order the keys of all flushes overlap, so compactions merge them.
+    let keys = Vec::from_iter((0..u8::MAX).map(u8::reverse_bits));
+    keys[..32].iter().for_each(|key| put(&space, *key));
+    assert!(eventually(|| oldest_blob_file(directory.path()).is_some()));
+    let oldest = oldest_blob_file(directory.path());
+    keys[32..].iter().for_each(|key| put(&space, *key));
+    assert!(eventually(|| stores.property("rocksdb.num-files-at-level0") < 4));
+    assert_eq!(oldest_blob_file(directory.path()), oldest);
+
+    // Each file keeps some live blocks, so none goes without a rewrite.
+    keys.iter().filter(|key| **key >= 32).for_each(|key| put(&space, *key));
+    assert!(eventually(|| oldest_blob_file(directory.path()) != oldest));
+    assert_has(&space, u8::MAX);
+    assert!(!directory.path().join("tables/0/LOG").exists());
 }
 
 #[test]

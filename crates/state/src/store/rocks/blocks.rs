@@ -4,6 +4,7 @@
 //! the cause was `ENOSPC`, it resumes by itself once a write buffer fits on the disk. After any other error,
 //! such as a quota, it never does. Reopening would lose the memtables, so the entries move to a new database.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
@@ -22,6 +23,8 @@ const STALL_PAUSE: Duration = Duration::from_millis(1);
 const STALL_TRIES: usize = 60_000;
 /// Pause between two sweeps. One that has work flushes the memtable.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+/// Compactions move live blobs out of old files while more than one part in this many of all blobs is garbage.
+const GARBAGE_PART_MAX: u64 = 8;
 
 type Result<T> = std::result::Result<T, rocksdb::Error>;
 type Fill<'a> = dyn Fn(&mut WriteBatch) + 'a;
@@ -29,6 +32,7 @@ type Fill<'a> = dyn Fn(&mut WriteBatch) + 'a;
 /// One RocksDB, which goes with its files.
 pub(super) struct Database {
     pub(super) db: DB,
+    collects_garbage: AtomicBool,
     /// Those of `db` were parsed on top of these, which keep the cache and the callbacks alive.
     _options: Options,
     /// It is the last field, so that the database is closed first.
@@ -77,6 +81,26 @@ impl Database {
             written = self.db.write_opt(WriteBatch::default(), &options).and_then(|()| write());
         }
         written
+    }
+
+    fn property(&self, name: &str) -> u64 {
+        self.db.property_int_value(name).ok().flatten().unwrap_or(0)
+    }
+
+    /// With garbage collection, each compaction rewrites the oldest quarter of the blobs, even if all are
+    /// live. So it is on only for a sweep, and while there is much garbage.
+    fn adjust_garbage_collection(&self, is_sweeping: bool) {
+        let garbage_bytes = self.property("rocksdb.live-blob-file-garbage-size");
+        let blob_bytes = self.property("rocksdb.live-blob-file-size");
+        let is_needed = is_sweeping || garbage_bytes > blob_bytes / GARBAGE_PART_MAX;
+        if self.collects_garbage.swap(is_needed, Ordering::Relaxed) == is_needed {
+            return;
+        }
+        // A full disk refuses the file of the options, but they hold nevertheless.
+        if let Err(error) = self.db.set_options(&[("enable_blob_garbage_collection", &is_needed.to_string())])
+        {
+            tracing::debug!("RocksDB has not stored its options: {error}");
+        }
     }
 
     /// Visits the entries outside of some sorted ranges, which are not read, since they may be damaged.
@@ -142,7 +166,7 @@ impl Blocks {
     }
 
     pub(super) fn property(&self, name: &str) -> u64 {
-        self.database().and_then(|database| database.db.property_int_value(name).ok()?).unwrap_or(0)
+        self.database().map_or(0, |database| database.property(name))
     }
 
     fn open(&self) -> Result<Database> {
@@ -157,7 +181,12 @@ impl Blocks {
         // If it fails, RocksDB fails too, and says why.
         _ = directory.create();
         let db = DB::open_cf_with_opts(&parsed, &directory.path, [(COLUMN, parsed.clone())])?;
-        Ok(Database { db, _options: options, _directory: directory })
+        Ok(Database {
+            db,
+            collects_garbage: AtomicBool::new(false),
+            _options: options,
+            _directory: directory,
+        })
     }
 
     fn replace(&self, state: &mut State, database: Option<Arc<Database>>) {
@@ -209,10 +238,14 @@ impl Blocks {
     /// SST files would not do either: only a compaction counts blobs as garbage.
     fn sweep(&self) {
         let state = self.state.read();
-        if state.unwritten.is_empty() && state.unswept.is_empty() {
+        let has_ranges = !state.unwritten.is_empty() || !state.unswept.is_empty();
+        drop(state);
+        if let Some(database) = self.database() {
+            database.adjust_garbage_collection(has_ranges);
+        }
+        if !has_ranges {
             return;
         }
-        drop(state);
         let mut state = self.state.write();
         let (Ok(()), Some(database)) = (state.write_tombstones(), state.database.clone()) else { return };
         let ranges = std::mem::take(&mut state.unswept);

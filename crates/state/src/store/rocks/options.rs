@@ -43,6 +43,12 @@ fn set_common(options: &mut Options, cache: &Cache) {
     options.set_max_background_jobs(jobs as i32);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_open_files(256);
+    // RocksDB's own log file would grow without a limit.
+    options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Error, |level, line| {
+        if matches!(level, LogLevel::Error | LogLevel::Fatal) {
+            tracing::warn!("RocksDB: {line}");
+        }
+    }));
 }
 
 /// Those of the database of blocks.
@@ -61,8 +67,6 @@ pub(super) fn of_blocks(memory: usize, cache: &Cache) -> Options {
     options.set_blob_file_size(BLOB_FILE_BYTES);
     // Blocks are written and read about once. Compressing them costs more than it saves.
     options.set_blob_compression_type(DBCompressionType::None);
-    options.set_enable_blob_gc(true);
-    options.set_keep_log_file_num(2);
     options
 }
 
@@ -89,10 +93,5 @@ pub(super) fn of_tables(cache: &Cache) -> Result<Options, rocksdb::Error> {
     options.set_skip_stats_update_on_db_open(true);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Error, |level, line| {
-        if matches!(level, LogLevel::Error | LogLevel::Fatal) {
-            tracing::warn!("RocksDB: {line}");
-        }
-    }));
     Ok(options)
 }
