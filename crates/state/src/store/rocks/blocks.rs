@@ -23,7 +23,7 @@ const STALL_PAUSE: Duration = Duration::from_millis(1);
 const STALL_TRIES: usize = 60_000;
 /// Pause between two sweeps. One that has work flushes the memtable.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
-/// Compactions move live blobs out of old files while more than one part in this many of all blobs is garbage.
+/// Live blobs are moved out of old files while more than one part in this many of all blobs is garbage.
 const GARBAGE_PART_MAX: u64 = 8;
 
 type Result<T> = std::result::Result<T, rocksdb::Error>;
