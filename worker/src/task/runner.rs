@@ -411,7 +411,7 @@ impl TaskRunner {
         self.check_results(now)?;
         let was_all = self.spilling.take() == Some(SpillGoal::All);
         if !(self.is_short(MemoryShare::must_spill) || was_all) {
-            // While the worker is short, it may only be the turn of a larger subtask.
+            // While the worker lacks memory, this task may only be waiting for a larger one to spill first.
             if !self.memory.is_exceeded() || !self.memory.may_have_to_spill() {
                 self.end_wait_for_disk();
             }
@@ -525,7 +525,8 @@ impl TaskRunner {
         }
     }
 
-    /// Otherwise several short waits would count as a long one, which fails the job that fills the disk.
+    /// Forgets that a full disk has refused a write. Otherwise several short waits would count as a long one,
+    /// which fails the job that fills the disk.
     fn end_wait_for_disk(&self) {
         *self.counters.account.refused_at.lock() = None;
     }

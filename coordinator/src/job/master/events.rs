@@ -316,7 +316,7 @@ impl Master {
         if !may_overtake(&self.job.plan) {
             text += &format!("; with over {OVERTAKING_CHANNELS_MAX} channels, all checkpoints are aligned");
         } else if self.job.has_sinks_in_step() {
-            text += "; since several sinks publish in step, all checkpoints are aligned";
+            text += "; since several sinks must commit together, all checkpoints are aligned";
         }
         self.tell(event(EventKind::Scheduled, text));
     }
