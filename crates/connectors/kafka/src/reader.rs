@@ -28,7 +28,7 @@ use weir_operator_api::{
 
 use crate::change_events::{self, Deletions, Tombstones};
 use crate::fetched::{FetchedRun, PartitionStart, RecordFault, ValueKind};
-use crate::fetcher::{FetchChanges, FetchOptions, Fetcher};
+use crate::fetcher::{FetchChanges, FetchOptions, Fetcher, LOST};
 use crate::headers;
 use crate::key_columns::{DecodedKeys, KeyDecoder, MessageRows};
 use crate::lag::{LagWatch, ReadPartition};
@@ -98,6 +98,8 @@ struct PartitionProgress {
     is_finished: bool,
     /// It is finished only for this round of a rebuild.
     has_more: bool,
+    /// In the rounds of a rebuild: as [`crate::round::Round::deadline_ms`].
+    deadline_ms: Option<i64>,
 }
 
 /// An event to emit, with the position after it.
@@ -178,7 +180,7 @@ impl KafkaReader {
     fn add(&mut self, split: &Split) -> Result<()> {
         let described = PartitionSplit::of_value(&split.description)?;
         let bound = self.settings.round.as_ref().map(|round| round.bound_of(&described));
-        let PartitionSplit { topic, topic_id, partition, start, end, schema_versions } = described;
+        let PartitionSplit { topic, topic_id, partition, start, end, schema_versions } = described.clone();
         let has_more = bound.is_some() && bound != end;
         let end = bound.or(end);
         if !self.settings.takes(&topic) {
@@ -197,10 +199,13 @@ impl KafkaReader {
             has_more,
             ..PartitionProgress::default()
         };
-        let progress = match &split.position {
+        let mut progress = match &split.position {
             Some(position) => progress.restored(position)?,
             None => progress,
         };
+        let (round, now_ms) = (self.settings.round.as_ref(), self.context.clock.wall_unix_us() / 1000);
+        progress.deadline_ms =
+            round.and_then(|round| round.deadline_ms(&described, now_ms, progress.deadline_ms));
         let PartitionProgress { next, epoch, seen, .. } = progress;
         self.partitions.insert(split.index, progress);
         let watched = ReadPartition {
@@ -273,6 +278,12 @@ impl KafkaReader {
         let Some(known) = self.partitions.get(&run.split).cloned() else {
             return Err(OperatorError::internal(format!("split {} was fetched and is not ours", run.split)));
         };
+        if known
+            .deadline_ms
+            .is_some_and(|deadline_ms| self.context.clock.wall_unix_us() / 1000 >= deadline_ms)
+        {
+            return Err(slower_than_compaction(&known));
+        }
         let keys = self.keys.as_mut().map(|keys| keys.decode(&run)).transpose()?;
         let (at, deleted_key) = (DecodePosition::default(), known.deleted_key);
         Ok(OpenRun { run, deletions, known, keys, at, first: 0, has_rows: false, deleted_key })
@@ -407,6 +418,15 @@ fn older_position() -> OperatorError {
     OperatorError::user("state-incompatible", message)
 }
 
+fn slower_than_compaction(PartitionProgress { name, partition, .. }: &PartitionProgress) -> OperatorError {
+    let message = format!(
+        "the rebuild has been reading partition {partition} of '{name}' for longer than the topic's \
+         delete.retention.ms, so it could miss a tombstone and keep a deleted row: raise that setting above \
+         the time that the whole rebuild takes, and order it again"
+    );
+    OperatorError::external(LOST, message).permanent()
+}
+
 fn lost(what: &str) -> OperatorError {
     OperatorError::internal(format!("{what}: the partitions cannot be read on"))
 }
@@ -436,7 +456,9 @@ impl PartitionProgress {
             (landmarks::FIELD, self.landmarks.to_value()),
         ];
         let deleted = self.deleted_key.map(|hash| ("deleted_key", Value::Text(hash.to_string())));
-        Value::Map(fields.into_iter().chain(deleted).map(|(name, value)| (name.to_owned(), value)).collect())
+        let deadline = self.deadline_ms.map(|time_ms| ("deadline_ms", Value::Text(time_ms.to_string())));
+        let fields = fields.into_iter().chain(deleted).chain(deadline);
+        Value::Map(fields.map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
     fn restored(self, position: &Value) -> Result<PartitionProgress> {
@@ -462,9 +484,10 @@ impl PartitionProgress {
             OperatorError::internal(format!("not a position in a partition of Kafka: {position}"))
         })?;
         let deleted_key = position.as_map().and_then(|map| map.get("deleted_key")?.as_text()?.parse().ok());
+        let deadline_ms = position.as_map().and_then(|map| map.get("deadline_ms")?.as_text()?.parse().ok());
         let seen = group_offset(position).unwrap_or(next);
         let landmarks = Landmarks::of_position(position);
-        Ok(PartitionProgress { next, epoch, seen, emitted_bad, deleted_key, landmarks, ..self })
+        Ok(PartitionProgress { next, epoch, seen, emitted_bad, deleted_key, landmarks, deadline_ms, ..self })
     }
 }
 

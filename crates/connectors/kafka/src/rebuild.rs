@@ -29,6 +29,9 @@ use crate::source_settings::{Bound, SourceSettings, read_topic_filter};
 /// No record is later: the year 9999, in milliseconds since 1970.
 const TIME_MAX_MS: i64 = 253_402_300_800_000;
 
+/// **Source**: Kafka's default of `delete.retention.ms`, for brokers that do not tell theirs.
+const TOMBSTONE_RETENTION_MS: i64 = 86_400_000;
+
 /// A partition that the source reads, as it is now.
 struct LivePartition {
     /// As a new job would read it.
@@ -49,14 +52,22 @@ impl LivePartition {
     }
 }
 
+/// How a topic keeps only the newest record of each key.
+struct Compaction {
+    /// Whether retention deletes those records too.
+    has_retention: bool,
+    /// Its `delete.retention.ms`.
+    tombstone_retention_ms: i64,
+}
+
 /// What the brokers have of the input of a source.
 struct Survey {
     settings: SourceSettings,
     served: Option<Reached>,
     since_ms: Option<i64>,
     partitions: Vec<LivePartition>,
-    /// Topics that keep only the newest record of each key, and whether retention deletes those too.
-    compacted: BTreeMap<String, bool>,
+    /// By topic.
+    compacted: BTreeMap<String, Compaction>,
 }
 
 impl Survey {
@@ -85,7 +96,10 @@ impl Survey {
         .await
     }
 
-    fn look(&self, client: &BaseConsumer<Logged>) -> Result<(Vec<LivePartition>, BTreeMap<String, bool>)> {
+    fn look(
+        &self,
+        client: &BaseConsumer<Logged>,
+    ) -> Result<(Vec<LivePartition>, BTreeMap<String, Compaction>)> {
         let splits = list_with(client, &self.settings, &SchemaVersions::new())?;
         let ranges = offsets(client, &names(&splits), &Bound::Earliest)?;
         let mut compacted = BTreeMap::new();
@@ -93,7 +107,11 @@ impl Survey {
             let config = configs::describe(client.client(), &Resource::Topic(topic.clone()), TIMEOUT);
             let config = config.map_err(|code| failed("ask for settings", KafkaError::Global(code)))?;
             let policy = config.get("cleanup.policy").filter(|policy| policy.contains("compact"));
-            compacted.extend(policy.map(|policy| (topic.clone(), policy.contains("delete"))));
+            let Some(policy) = policy else { continue };
+            let told_ms = config.get("delete.retention.ms").and_then(|text| text.parse().ok());
+            let tombstone_retention_ms = told_ms.unwrap_or(TOMBSTONE_RETENTION_MS);
+            let compaction = Compaction { has_retention: policy.contains("delete"), tombstone_retention_ms };
+            compacted.insert(topic.clone(), compaction);
         }
         let partitions = splits.into_iter().zip(ranges).map(|(split, range)| {
             let served = self.served.as_ref().and_then(|served| served.find(&split)).cloned();
@@ -137,7 +155,7 @@ impl Survey {
 
     /// Whether the topic has the present row of every key, wherever its log begins.
     fn keeps_all_rows(&self, topic: &str) -> bool {
-        self.is_upsert() && self.compacted.get(topic) == Some(&false)
+        self.is_upsert() && self.compacted.get(topic).is_some_and(|compaction| !compaction.has_retention)
     }
 
     /// It lacks the partitions that the serving run has yet to discover.
@@ -148,13 +166,15 @@ impl Survey {
     }
 
     fn in_round(&self, live: &LivePartition) -> RoundPartition {
+        let compaction = self.compacted.get(&live.split.topic).filter(|_| self.is_upsert());
+        let tombstone_retention_ms = compaction.map(|compaction| compaction.tombstone_retention_ms);
         let is_latest = self.settings.start == Bound::Latest;
         let Some((served, offset)) = &live.served else {
             // As in any job, a partition that comes after the start is read from its first record.
             let found_start = if is_latest { live.low } else { live.split.start };
             let start = if self.served.is_some() { found_start } else { live.split.start };
             let split = PartitionSplit { start, ..live.split.clone() };
-            return RoundPartition { split, found_start, bound: live.high };
+            return RoundPartition { split, found_start, bound: live.high, tombstone_retention_ms };
         };
         // A reader would wait for ever for offsets that the log has lost.
         let bound = if live.cut_off().is_some() { live.high } else { *offset };
@@ -166,7 +186,7 @@ impl Survey {
         let is_end_kept = self.settings.end == Some(Bound::Latest);
         let end = served.end.filter(|_| is_end_kept).or(live.split.end);
         let split = PartitionSplit { start, end, ..live.split.clone() };
-        RoundPartition { split, found_start: start, bound }
+        RoundPartition { split, found_start: start, bound, tombstone_retention_ms }
     }
 
     /// The splits of the serving run whose topics are still to be read, and were deleted or created again.

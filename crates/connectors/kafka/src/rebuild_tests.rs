@@ -224,6 +224,34 @@ async fn compacted_topic_is_complete_only_as_upserts(broker: &KafkaBroker) {
     }
 }
 
+/// The clock of the readers stands still, so only a retention of 0 is over.
+async fn build_of_upserts_that_outlasts_tombstones_fails(broker: &KafkaBroker) {
+    let config = [("cleanup.policy", "compact"), ("delete.retention.ms", "0")];
+    broker.create_topic_with("hasty", 1, &config).await;
+    broker.create_topic_with("patient", 1, &config[..1]).await;
+    let upserts = [("upsert", true.into()), ("key", "id".into()), ("key_format", "json".into())];
+    let fails = async |build: &mut SourceRun<'_>| {
+        let failure = build.round(None, None).await.expect_err("a tombstone may be gone");
+        assert!(failure.message.contains("delete.retention.ms"), "{failure:?}");
+    };
+    produce(broker, ("hasty", 0), 0..3, Transaction::None);
+    fails(&mut run(broker, "hasty", &upserts)).await;
+
+    let mut build = run(broker, "patient", &upserts);
+    for ids in [0..3, 3..6] {
+        produce(broker, ("patient", 0), ids, Transaction::None);
+        build.round(None, None).await.expect("reads");
+    }
+    // The first round has begun more than a retention ago.
+    let Some(Value::Map(position)) = &mut build.splits[0].split.position else { panic!("it has read") };
+    assert!(position.insert("deadline_ms".to_owned(), "0".into()).is_some());
+    build.round(None, None).await.expect("it has missed nothing");
+    produce(broker, ("patient", 0), 6..9, Transaction::None);
+    fails(&mut build).await;
+    build.read_until(9).await;
+    assert_eq!(build.rows.len(), 9, "an ordinary run has no deadline");
+}
+
 async fn bounded_source_is_finished_only_at_its_end(broker: &KafkaBroker) {
     create(broker, "range", 1).await;
     produce(broker, ("range", 0), 0..30, Transaction::None);
@@ -249,6 +277,7 @@ fn rebuild_reads_the_history_of_the_serving_run() {
         end_that_was_cut_off_is_told_and_never_awaited(&broker).await;
         open_transaction_neither_holds_a_round_nor_counts_as_a_loss(&broker).await;
         compacted_topic_is_complete_only_as_upserts(&broker).await;
+        build_of_upserts_that_outlasts_tombstones_fails(&broker).await;
         bounded_source_is_finished_only_at_its_end(&broker).await;
     });
 }

@@ -26,6 +26,8 @@ pub struct RoundPartition {
     pub found_start: i64,
     /// The first offset that the round does not read.
     pub bound: i64,
+    /// If compaction removes tombstones that the source needs: the topic's `delete.retention.ms`.
+    pub tombstone_retention_ms: Option<i64>,
 }
 
 /// All partitions of a round.
@@ -60,9 +62,14 @@ impl Round {
     /// Reads [`ROUND`].
     pub fn read(settings: &Settings<'_>) -> Option<Round> {
         let partition = |value: &Value| {
-            let offset = |name: &str| value.as_map()?.get(name)?.as_text()?.parse().ok();
+            let number = |name: &str| value.as_map()?.get(name)?.as_text()?.parse().ok();
             let split = PartitionSplit::of_value(value.as_map()?.get("split")?).ok()?;
-            Some(RoundPartition { split, found_start: offset("found_start")?, bound: offset("bound")? })
+            Some(RoundPartition {
+                split,
+                found_start: number("found_start")?,
+                bound: number("bound")?,
+                tombstone_retention_ms: number("tombstone_retention_ms"),
+            })
         };
         let partitions = match settings.internal(ROUND)? {
             Value::List(partitions) => partitions.iter().map(partition).collect(),
@@ -76,9 +83,14 @@ impl Round {
 
     /// Encodes it for [`ROUND`].
     pub fn to_value(&self) -> Value {
-        let partition = |RoundPartition { split, found_start, bound }: &RoundPartition| {
-            let [found_start, bound] = [found_start, bound].map(|offset| Value::Text(offset.to_string()));
-            Value::from([("split", split.to_value()), ("found_start", found_start), ("bound", bound)])
+        let partition = |listed: &RoundPartition| {
+            let text = |number: i64| Value::Text(number.to_string());
+            Value::from([
+                ("split", listed.split.to_value()),
+                ("found_start", text(listed.found_start)),
+                ("bound", text(listed.bound)),
+                ("tombstone_retention_ms", listed.tombstone_retention_ms.map_or(Value::Null, text)),
+            ])
         };
         Value::List(self.0.iter().map(partition).collect())
     }
@@ -87,6 +99,14 @@ impl Round {
     pub fn bound_of(&self, split: &PartitionSplit) -> i64 {
         let listed = self.0.iter().find(|listed| listed.split.is_same_partition(split));
         listed.map_or(0, |listed| listed.bound).min(split.end.unwrap_or(i64::MAX))
+    }
+
+    /// Until when the tombstone of a row that is read from a split now is sure to be there. Compaction
+    /// removes the row first, and the tombstone a retention later. `earlier_ms` is from the round before.
+    pub fn deadline_ms(&self, split: &PartitionSplit, now_ms: i64, earlier_ms: Option<i64>) -> Option<i64> {
+        let listed = self.0.iter().find(|listed| listed.split.is_same_partition(split));
+        let own_ms = listed.and_then(|listed| Some(now_ms.saturating_add(listed.tombstone_retention_ms?)));
+        own_ms.into_iter().chain(earlier_ms).min()
     }
 
     /// Describes the partitions that earlier rounds did not have.
