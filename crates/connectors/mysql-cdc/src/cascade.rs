@@ -2,16 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use futures::FutureExt;
 use mysql_async::binlog::RowsEventFlags;
 use mysql_async::binlog::events::{RowsEventData, TableMapEvent};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Error, Row};
 use weir_operator_api::Result;
-use weir_postgres::REFUSED;
 
 use crate::definition::Definition;
 use crate::inspect::{Table, TableName, read_definition};
 use crate::layout::{CharacterSets, Layout};
-use crate::session::Session;
+use crate::session::{Session, explain, in_time, not_ready};
 use crate::statement::{ForeignKey, Rule, foreign_keys};
+
+/// The user has no right to the whole table.
+const DENIED_CODE: u16 = 1142;
+/// There is no such database, or no such table.
+const MISSING_CODES: [u16; 2] = [1049, 1146];
 
 /// A table whose changes can lead to changes of the followed one, maybe through others.
 struct Parent {
@@ -20,7 +27,7 @@ struct Parent {
     at_delete: bool,
     /// The columns whose updates can.
     columns: BTreeSet<String>,
-    /// Both are empty if the user may not see the table.
+    /// Both are empty while there is no such table.
     definition: Definition,
     keys: Vec<ForeignKey>,
     /// Its last map, and where that has the `columns`, if that is known.
@@ -33,10 +40,23 @@ pub struct Parents(Vec<Parent>);
 impl Parent {
     async fn read(session: &mut Session<'_>, name: TableName) -> Result<Parent> {
         // The catalog hides the rules of foreign keys from a user that may only read.
-        let keys = match session.ask_one(&format!("SHOW CREATE TABLE {name}")).await {
-            Ok(sql) => foreign_keys(&sql, &name),
-            Err(error) if error.code == REFUSED => Vec::new(),
-            Err(error) => return Err(error),
+        let settings = session.settings;
+        let shown = session.connection.query_first(format!("SHOW CREATE TABLE {name}")).map(Ok);
+        let keys = match in_time(settings, shown).await? {
+            Ok(row) => {
+                let sql = row.and_then(|row: Row| row.get::<Vec<u8>, _>(1)).unwrap_or_default();
+                foreign_keys(&String::from_utf8_lossy(&sql), &name)
+            }
+            // A dump drops a parent before it creates it again.
+            Err(Error::Server(said)) if MISSING_CODES.contains(&said.code) => Vec::new(),
+            Err(Error::Server(said)) if said.code == DENIED_CODE => {
+                let grant = session.grant(&format!("SELECT ON {name}"));
+                return Err(not_ready(
+                    format!("the user may not see the foreign keys of {name}, whose cascades are not logged"),
+                    format!("{grant}, or set 'cascades' = 'ignore' to miss them"),
+                ));
+            }
+            Err(error) => return Err(explain(settings, error)),
         };
         let definition = read_definition(session, &name).await?;
         Ok(Parent { name, at_delete: false, columns: BTreeSet::new(), definition, keys, mapped: None })
@@ -77,6 +97,7 @@ impl Parent {
 }
 
 impl Parents {
+    /// **Errors**: `mysql-cdc-setup` if the user may not see the keys of the table, or of one of them.
     pub async fn read(session: &mut Session<'_>, table: &Table) -> Result<Parents> {
         let mut parents: Vec<Parent> = Vec::new();
         if !table.has_unlogged_cascades {

@@ -14,15 +14,15 @@ use crate::definition::{Alteration, Definition};
 use crate::gtid::{Gtid, GtidSet};
 use crate::inspect::{Table, TableName, read_definition};
 use crate::layout::{Change, CharacterSets, Layout, column_names};
-use crate::locate::{Need, locate};
+use crate::locate::{Need, locate, renamed_within_pattern};
 use crate::log::Entry;
 use crate::output::{Origin, Output};
-use crate::position::{Position, Row};
+use crate::position::{LogFile, Position, Row};
 use crate::prepared::spares;
 use crate::session::{Comparer, changed, log_lost};
 use crate::settings::SourceSettings;
 use crate::shared::Shared;
-use crate::statement::{Effect, alteration, effect};
+use crate::statement::{Effect, alteration, effect, new_name};
 use crate::verify::Verifier;
 
 struct Transaction {
@@ -126,6 +126,7 @@ impl<'a> Follower<'a> {
         let position = &mut output.positions[self.index];
         match entry {
             Entry::Begin { gtid, commit_us } => self.begin(gtid, *commit_us, position)?,
+            Entry::File(file) => self.enter(*file, position)?,
             _ if self.transaction.as_ref().is_some_and(|transaction| transaction.is_done) => {}
             Entry::XaStart(xid) => self.transaction.iter_mut().for_each(|open| open.xid = Some(xid.clone())),
             Entry::Map(map) => self.map(map, position).await?,
@@ -163,9 +164,20 @@ impl<'a> Follower<'a> {
         self.stop(format!("may have changes that cannot be read: {reason}"), self.settings.cure())
     }
 
-    fn set_back(&self, gtid: &Gtid) -> OperatorError {
+    fn set_back(&self, part: impl Display) -> OperatorError {
         let server = &self.settings.server;
-        log_lost(self.settings, format!("{server} was set back: its {gtid} is not what the job has read"))
+        log_lost(self.settings, format!("{server} was set back: its {part} is not what the job has read"))
+    }
+
+    fn enter(&self, file: LogFile, position: &mut Position) -> Result<()> {
+        match position.file {
+            Some(known) if known.number == file.number && known.exists_unix_s < file.exists_unix_s => {
+                return Err(self.set_back(format!("log file number {}", file.number)));
+            }
+            Some(known) if known.number >= file.number => {}
+            _ => position.file = Some(file),
+        }
+        Ok(())
     }
 
     fn begin(&mut self, gtid: &Gtid, commit_us: u64, position: &mut Position) -> Result<()> {
@@ -224,6 +236,11 @@ impl<'a> Follower<'a> {
         {
             let what = "may have been written by an XA transaction from before the job's start";
             return self.doubt(what, position);
+        }
+        if let Some(new) = new_name(sql, database, &self.table.name)
+            && settings.pattern.matches(&new.database, &new.table)
+        {
+            return Err(renamed_within_pattern(settings, &self.table.name, &new));
         }
         self.follow_parents(sql, database, position).await?;
         let altered = || alteration(sql, database, &self.table.name);

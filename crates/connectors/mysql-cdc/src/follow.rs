@@ -12,6 +12,7 @@ use weir_operator_api::{Result, Stall};
 use crate::changes::Follower;
 use crate::gtid::{GtidSet, Naming};
 use crate::inspect::{find, list, read_definition};
+use crate::locate::check_renames;
 use crate::log::{Entry, Log, Until};
 use crate::output::Output;
 use crate::position::Position;
@@ -77,6 +78,9 @@ impl<'a> Source<'a> {
         let settings = self.settings;
         let mut session = self.shared.session(settings).await?;
         let found = find(&mut session).await?;
+        if settings.round_end.is_none() {
+            check_renames(&mut session, &self.output.positions, &found).await?;
+        }
         let mut kept = Vec::new();
         for position in std::mem::take(&mut self.output.positions) {
             let name = session.name_of(&position);
@@ -235,6 +239,7 @@ impl<'a> Source<'a> {
         let mut session = self.shared.session(settings).await?;
         session.executed_after(&self.output.positions[0]).await?;
         let found = list(&mut session).await?;
+        check_renames(&mut session, &self.output.positions, &found).await?;
         let new = found.iter().map(|name| Position::before_snapshot(&name.database, &name.table, true));
         Ok(self.output.add_tables(new))
     }

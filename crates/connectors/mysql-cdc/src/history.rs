@@ -4,7 +4,7 @@ use weir_operator_api::{OperatorError, Result};
 use weir_postgres::unreachable;
 
 use crate::gtid::{FILE_START, GtidSet, Naming, Place};
-use crate::position::Position;
+use crate::position::{LogFile, Position};
 use crate::session::{Session, literal, log_lost, not_ready};
 
 /// How often one end of the log is tested for being visible, and the pause between two tests.
@@ -47,6 +47,14 @@ impl Session<'_> {
         let end = status.next().zip(status.next().and_then(|offset| offset.parse().ok()));
         let (file, offset) = end.ok_or_else(|| unreachable("the server does not say where its log ends"))?;
         self.place(&file, offset).await
+    }
+
+    /// The file in which a set of places ends; `None` for one of GTIDs.
+    pub async fn file_of(&mut self, done: &GtidSet) -> Result<Option<LogFile>> {
+        let Some(Place { number, .. }) = done.place() else { return Ok(None) };
+        let now = self.ask_one("SELECT UNIX_TIMESTAMP()").await?;
+        let exists_unix_s = now.parse().map_err(|_| unreachable("the server does not tell its time"))?;
+        Ok(Some(LogFile { number, exists_unix_s }))
     }
 
     /// Recent transactions, of which each later query sees all.

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use weir_operator_api::Result;
+use weir_operator_api::{OperatorError, Result};
 
 use crate::definition::{Alteration, Definition};
-use crate::gtid::GtidSet;
+use crate::gtid::{Gtid, GtidSet};
 use crate::inspect::{Table, TableName, inspect, read_definition, read_key_names};
 use crate::log::{Entry, Log, Until};
 use crate::position::Position;
-use crate::session::Session;
-use crate::statement::alteration;
+use crate::session::{Session, changed};
+use crate::settings::SourceSettings;
+use crate::statement::{alteration, new_name};
 
 /// What is needed of the table at a position. To find it out may take a read of the rest of the log.
 #[derive(Clone, Copy, PartialEq)]
@@ -128,20 +129,75 @@ async fn look_ahead(
         }
     };
     let mut later = Vec::new();
-    if done.includes(&end) {
-        return Ok((later, catalog));
+    let note = |sql: &str, database: &str, _: &Gtid| later.extend(alteration(sql, database, name));
+    read_statements(session.settings, done, &end, note).await?;
+    Ok((later, catalog))
+}
+
+/// The error for a table whose rows would come a second time, whatever the settings trust.
+pub fn renamed_within_pattern(settings: &SourceSettings, old: &TableName, new: &TableName) -> OperatorError {
+    changed(
+        old,
+        format!("was renamed to {new}, which the source would read as a new table; {}", settings.cure()),
+    )
+}
+
+/// Checks that none of the tables that are `found` is one of the `positions` under a new name. The catalog is
+/// ahead of those, so this cannot wait until the changes reach the statement.
+pub async fn check_renames(
+    session: &mut Session<'_>,
+    positions: &[Position],
+    found: &[TableName],
+) -> Result<()> {
+    let is_new = |name: &&TableName| !positions.iter().any(|known| name.is(&known.database, &known.table));
+    let new = Vec::from_iter(found.iter().filter(is_new));
+    let begun = Vec::from_iter(positions.iter().filter(|position| position.naming().is_some()));
+    if new.is_empty() || begun.is_empty() {
+        return Ok(());
     }
-    let mut log = Log::open(Session::open(session.settings).await?, done, Until::ItsEnd).await?;
+    for position in &begun {
+        session.check_history(position).await?;
+    }
+    let done = GtidSet::common(begun.iter().map(|position| position.done.clone()));
+    let end = session.executed(begun[0].done.naming()).await?;
+    let mut names = Vec::from_iter(begun.iter().map(|position| session.name_of(position)));
+    let follow = |sql: &str, database: &str, gtid: &Gtid| {
+        for (name, _) in names.iter_mut().zip(&begun).filter(|(_, position)| !position.done.contains(gtid)) {
+            if let Some(next) = new_name(sql, database, name) {
+                *name = next;
+            }
+        }
+    };
+    read_statements(session.settings, &done, &end, follow).await?;
+    match names.iter().zip(begun).find(|(name, _)| new.iter().any(|new| name.is(&new.database, &new.table))) {
+        Some((name, position)) => {
+            Err(renamed_within_pattern(session.settings, &session.name_of(position), name))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Gives the statements after `done` and up to `end` that end a transaction, each with its default database.
+async fn read_statements(
+    settings: &SourceSettings,
+    done: &GtidSet,
+    end: &GtidSet,
+    mut take: impl FnMut(&str, &str, &Gtid) + Send,
+) -> Result<()> {
+    if done.includes(end) {
+        return Ok(());
+    }
+    let mut log = Log::open(Session::open(settings).await?, done, Until::ItsEnd).await?;
     let mut read = done.clone();
-    while !read.includes(&end) {
+    while !read.includes(end) {
         let entry = log.next().await?;
         if let Entry::Statement { sql, database, end: Some(gtid) } = &entry
             && end.contains(gtid)
             && !done.contains(gtid)
         {
-            later.extend(alteration(sql, database, name));
+            take(sql, database, gtid);
         }
         entry.end().into_iter().for_each(|gtid| read.add(gtid));
     }
-    Ok((later, catalog))
+    Ok(())
 }

@@ -8,6 +8,7 @@ use weir_operator_api::{OperatorError, Result};
 use weir_postgres::unreachable;
 
 use crate::gtid::{FILE_START, Gtid, GtidSet, Place};
+use crate::position::LogFile;
 use crate::session::{Session, explain, in_time, not_ready};
 use crate::settings::SourceSettings;
 
@@ -38,6 +39,8 @@ pub enum Entry {
     End(Gtid),
     /// The end of an XA transaction that is still to be decided.
     Prepare(Gtid),
+    /// Without GTIDs, the next entries are from this file, which has the time of its creation.
+    File(LogFile),
     /// The server has sent its log up to here.
     Heartbeat {
         file: Vec<u8>,
@@ -197,8 +200,11 @@ impl Cursor {
                 self.is_unpacking = true;
                 None
             }
+            EventData::FormatDescriptionEvent(_) => {
+                let number = self.place.as_ref()?.number;
+                Some(Entry::File(LogFile { number, exists_unix_s: header.timestamp().into() }))
+            }
             EventData::RotateEvent(_)
-            | EventData::FormatDescriptionEvent(_)
             | EventData::PreviousGtidsEvent(_)
             | EventData::StopEvent
             | EventData::RowsQueryEvent(_)

@@ -31,6 +31,14 @@ pub struct Segment {
     pub last_key: Option<Row>,
 }
 
+/// A file of the log. A log that is reset uses its name again, for a younger one.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LogFile {
+    pub number: u64,
+    /// A time at which it was there, by the server's clock. **Units**: seconds since 1970.
+    pub exists_unix_s: u64,
+}
+
 /// What has been emitted of one table.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Position {
@@ -50,6 +58,9 @@ pub struct Position {
     pub open: Vec<(Gtid, u64)>,
     /// The last one that was begun, and the time of its commit. A restored backup uses its name again.
     pub last: Option<(Gtid, u64)>,
+    /// Without GTIDs, the file in which `done` ends. It shows a reset where the log has no `last` to repeat.
+    #[serde(default)]
+    pub file: Option<LogFile>,
     /// The types in which the columns were last seen.
     pub shapes: BTreeMap<String, Shape>,
     /// The XA transactions that are prepared, and have not written the table.

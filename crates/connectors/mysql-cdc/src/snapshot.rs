@@ -74,6 +74,9 @@ async fn open_segment<'a>(
         }
         gtids = session.executed(naming).await?;
     }
+    if position.is_before_snapshot() {
+        position.file = session.file_of(&gtids).await?;
+    }
     let done = position.done.clone();
     let table = locate(&mut session, position, &done, Need::Names).await?;
     table.check_position(position, settings)?;

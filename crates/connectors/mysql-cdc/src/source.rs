@@ -13,6 +13,7 @@ use weir_operator_api::replay::Replay;
 use weir_operator_api::shared_log::LogSeat;
 use weir_operator_api::{ReaderContext, Result, SourceReader, Split};
 
+use crate::cascade::Parents;
 use crate::gtid::{GtidSet, Naming};
 use crate::inspect::{find, inspect};
 use crate::locate::{Need, locate};
@@ -77,7 +78,8 @@ impl ConfiguredSource for SourceSettings {
     async fn check_input(self) -> Result<()> {
         let mut session = Session::open(&self).await?;
         for name in find(&mut session).await? {
-            inspect(&mut session, &name, &BTreeMap::new()).await?;
+            let table = inspect(&mut session, &name, &BTreeMap::new()).await?;
+            Parents::read(&mut session, &table).await?;
         }
         try_log(session).await
     }
@@ -136,10 +138,13 @@ async fn submit(settings: &SourceSettings) -> Result<Vec<Position>> {
         let table = inspect(&mut session, &name, &position.renamed).await?;
         position.is_in_snapshot = settings.takes_snapshot();
         table.check_position(position, settings)?;
+        Parents::read(&mut session, &table).await?;
     }
     let done = start(&mut session).await?;
+    let file = session.file_of(&done).await?;
     for position in &mut positions {
         position.done = done.clone();
+        position.file = file;
         session.check_history(position).await?;
         if settings.start == Start::Latest {
             locate(&mut session, position, &done, Need::Definition).await?;

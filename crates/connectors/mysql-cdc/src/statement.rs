@@ -97,6 +97,16 @@ pub fn may_create(sql: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
     })
 }
 
+/// The name that the table has after the statement, if that gives it another.
+pub fn new_name(sql: &str, database: &str, table: &TableName) -> Option<TableName> {
+    let renames = parsed(sql, database, table, |statement| statement.renames());
+    let follow = |name: TableName, [old, new]: [TableName; 2]| {
+        if name.is(&old.database, &old.table) { new } else { name }
+    };
+    let name = renames.into_iter().fold(table.clone(), follow);
+    (!table.is(&name.database, &name.table)).then_some(name)
+}
+
 /// Those in the answer to `SHOW CREATE TABLE`.
 pub fn foreign_keys(sql: &str, table: &TableName) -> Vec<ForeignKey> {
     parsed(sql, &table.database, table, |statement| {
@@ -107,6 +117,40 @@ pub fn foreign_keys(sql: &str, table: &TableName) -> Vec<ForeignKey> {
 }
 
 impl Statement<'_> {
+    /// The name of any table that begins here, and where it ends.
+    fn name_at(&self, at: usize) -> Option<(TableName, usize)> {
+        let (database, table, end) = match self.names.get(at..)? {
+            [database, dot, table, ..] if dot == "." => (database.as_str(), table, at + 3),
+            [table, ..] => (self.database, table, at + 1),
+            [] => return None,
+        };
+        Some((TableName { database: database.to_owned(), table: table.clone(), ..*self.table }, end))
+    }
+
+    /// The old and the new names of tables, in the order in which the server changes them.
+    fn renames(&self) -> Vec<[TableName; 2]> {
+        match self.words[..] {
+            ["RENAME", "TABLE" | "TABLES", ..] => {
+                let pair = |item: Range<usize>| {
+                    let (old, end) = self.name_at(item.start)?;
+                    Some([old, self.name_at(end + 1)?.0])
+                };
+                self.items(2..self.words.len()).into_iter().filter_map(pair).collect()
+            }
+            ["ALTER", "TABLE", ..] => {
+                let Some((old, end)) = self.name_at(2) else { return Vec::new() };
+                let target = |at: usize| match self.words[at..] {
+                    ["RENAME", "INDEX" | "KEY" | "COLUMN", ..] => None,
+                    ["RENAME", "TO" | "AS" | "=", ..] => self.name_at(at + 2),
+                    ["RENAME", ..] => self.name_at(at + 1),
+                    _ => None,
+                };
+                Vec::from_iter((end..self.words.len()).rev().find_map(target).map(|(new, _)| [old, new]))
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// If the name of the table begins here, where it ends.
     fn table_at(&self, at: usize) -> Option<usize> {
         match &self.names[at..] {
@@ -295,11 +339,7 @@ impl Statement<'_> {
             Some((names?, items.last()?.end + 1))
         };
         let (columns, references) = list(open)?;
-        let (database, table, open) = match self.names.get(references + 1..)? {
-            [database, dot, table, ..] if dot == "." => (database.as_str(), table, references + 4),
-            [table, ..] => (self.database, table, references + 2),
-            [] => return None,
-        };
+        let (parent, open) = self.name_at(references + 1)?;
         let (referenced, end) = list(open)?;
         let rules = &self.words[self.items(end.min(self.words.len())..self.words.len()).remove(0)];
         let rule = |event: &str| match rules.windows(3).find(|three| three[..2] == ["ON", event]) {
@@ -307,7 +347,6 @@ impl Statement<'_> {
             Some([_, _, "SET"]) => Rule::SetNull,
             _ => Rule::Restrict,
         };
-        let parent = TableName { database: database.to_owned(), table: table.clone(), ..*self.table };
         Some(ForeignKey { columns, parent, referenced, on_delete: rule("DELETE"), on_update: rule("UPDATE") })
     }
 }
@@ -335,6 +374,22 @@ pub mod tests {
             ["CREATE TABLE u LIKE t", "TRUNCATE t", "ALTER TABLE u RENAME COLUMN a TO t", "DELETE FROM t"]
         {
             assert_eq!(alter(sql), None, "{sql}");
+        }
+    }
+
+    #[test]
+    fn table_is_followed_through_the_renames_of_a_statement() {
+        for (sql, expected) in [
+            ("RENAME TABLE t TO u, v TO t", "`d`.`u`"),
+            ("rename table d.t to x, u to t, `x` to e.u", "`e`.`u`"),
+            ("ALTER TABLE t RENAME COLUMN a TO b, RENAME AS u", "`d`.`u`"),
+            ("ALTER TABLE t RENAME e.t, RENAME INDEX a TO b", "`e`.`t`"),
+            ("RENAME TABLE t TO x, x TO t", ""),
+            ("ALTER TABLE u RENAME t", ""),
+            ("RENAME TABLE", ""),
+        ] {
+            let found = new_name(sql, "d", &table()).map(|name| name.to_string());
+            assert_eq!(found.unwrap_or_default(), expected, "{sql}");
         }
     }
 

@@ -198,3 +198,24 @@ async fn columns_that_move_and_move_back_between_restarts_keep_their_values() {
     job.catch_up(&server).await.unwrap();
     job.assert_rows("1,1 2,2 3,3");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn foreign_keys_that_the_user_may_not_see_are_refused() {
+    let server = server(
+        AS_INSTALLED,
+        "CREATE TABLE p (id int KEY);
+         CREATE TABLE t (id int KEY, n int, FOREIGN KEY (n) REFERENCES p (id) ON DELETE CASCADE);
+         REVOKE SELECT ON *.* FROM weir@'127.0.0.1'",
+    );
+    for (right, hidden) in [("SELECT (id, n) ON t", "`t`"), ("SELECT ON t", "`p`")] {
+        server.sql(&format!("GRANT {right} TO weir@'127.0.0.1'"));
+        let submitted = Job::submit(super::settings(&server, PLAIN, &[])).await;
+        assert_stops(submitted, &format!("{hidden}, whose cascades are not logged"));
+        Job::started(&server, PLAIN, &[("cascades", "ignore")]).await;
+    }
+    server.sql("GRANT SELECT ON p TO weir@'127.0.0.1'");
+    let mut job = Job::started(&server, PLAIN, &[]).await;
+    server.sql("SET foreign_key_checks = 0; DROP TABLE p; INSERT INTO t VALUES (1, 1)");
+    job.assert_mirrors(&server).await;
+}

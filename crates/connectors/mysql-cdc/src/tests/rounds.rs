@@ -12,7 +12,8 @@ use crate::output::ROWS;
 on_both_servers!(
     round_ends_exactly_where_the_serving_run_is,
     snapshot_cures_a_truncation_and_a_lost_log,
-    job_without_a_snapshot_is_read_again_from_its_start
+    job_without_a_snapshot_is_read_again_from_its_start,
+    shard_that_is_renamed_within_its_pattern_is_never_read_twice
 );
 
 impl Job {
@@ -128,4 +129,40 @@ async fn job_without_a_snapshot_is_read_again_from_its_start(options: &[&str]) {
     let error = serving.catch_up(&server).await.unwrap_err();
     assert_eq!(error.code, "mysql-cdc-changed");
     assert!(!MysqlCdcSource.is_cured_by_snapshot(error.code, &error.message));
+}
+
+async fn shard_that_is_renamed_within_its_pattern_is_never_read_twice(options: &[&str]) {
+    let server = server(options, ONE_ROW);
+    let rotation = "CREATE TABLE fresh LIKE t; RENAME TABLE t TO t1, fresh TO t";
+    let detour = "ALTER TABLE t RENAME away; CREATE TABLE t LIKE away; RENAME TABLE away TO t1";
+    for (sql, is_running, migrations) in [
+        ("RENAME TABLE t TO t1", false, "verify"),
+        ("RENAME TABLE t TO t1", false, "trust"),
+        ("RENAME TABLE t TO t1", true, "trust"),
+        (rotation, false, "verify"),
+        (detour, false, "trust"),
+    ] {
+        server.sql(&format!("DROP TABLE IF EXISTS t1; {ONE_ROW}"));
+        let mut job =
+            Job::started(&server, PLAIN, &[("table_name", "t1?"), ("migrations", migrations)]).await;
+        if !is_running {
+            job.stop();
+        }
+        server.sql(sql);
+        let error = job.catch_up(&server).await.unwrap_err();
+        assert!(
+            error.message.contains("was renamed to") && !error.message.contains("trust"),
+            "{sql}: {error}"
+        );
+        assert!(MysqlCdcSource.is_cured_by_snapshot(error.code, &error.message));
+
+        let mut build = Job::default();
+        build.round(&job).await.unwrap();
+        build.take_over(&job);
+        server.sql("UPDATE t1 SET n = 2");
+        while !build.rows.contains("1,2") {
+            timeout(DEADLINE, async { while build.poll().await.unwrap().is_none() {} }).await.unwrap();
+        }
+        build.assert_rows("1,2");
+    }
 }

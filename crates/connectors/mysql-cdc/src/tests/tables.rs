@@ -183,3 +183,21 @@ async fn reset_log_without_a_transaction_at_the_last_place_stops_the_job() {
     assert_stops(job.catch_up(&server).await, "was set back");
     job.assert_rows("1,1 2,2");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn reset_log_stops_a_job_that_has_seen_no_transaction() {
+    let server = server(AS_INSTALLED, ONE_ROW);
+    super::reset_log(&server);
+    let mut idle = Job::started(&server, PLAIN, &[]).await;
+    idle.stop();
+    let unbegun = Job::submit(settings(&server, PLAIN, &[("start", "latest-offset")])).await.unwrap();
+    // Files have their times in seconds.
+    server.sql("INSERT INTO t VALUES (2, 2); DO SLEEP(1)");
+    super::reset_log(&server);
+    server.sql("INSERT INTO t VALUES (3, 3)");
+    for mut job in [idle, unbegun] {
+        assert_stops(job.catch_up(&server).await, "was set back");
+        assert!(!job.rows.contains("3,3"));
+    }
+}
