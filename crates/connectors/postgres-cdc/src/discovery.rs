@@ -27,7 +27,7 @@ pub struct Discovery<'a> {
 }
 
 impl Discovery<'_> {
-    /// Checks that the pattern and the key of a restored job fit its shards.
+    /// Checks that the pattern and the key fit the shards that the job has read.
     ///
     /// **Errors**: `postgres-cdc-setup`.
     pub async fn check_known(&self) -> Result<()> {
@@ -39,11 +39,11 @@ impl Discovery<'_> {
         if let Some(name) = self.known.difference(&matching).next() {
             return Err(not_ready(
                 format!(
-                    "the job has rows of {}, which {} does not select",
+                    "the job has rows of {}, which {} does not select, or only through a parent",
                     name.in_catalog(),
                     settings.table
                 ),
-                format!("keep the pattern, or {REBUILD}"),
+                format!("keep the pattern and the partitions, or {REBUILD}"),
             ));
         }
         shards::check_key(settings, &self.known)

@@ -208,6 +208,13 @@ impl Follower {
             watched = self.watch(client, &guards, &memberships) => watched?,
             watched = discovery.watch() => watched?,
         }
+        if discovery.has_found() {
+            // A new name may stand for rows that the job has: those of a renamed shard, or of a new parent.
+            for guard in &guards {
+                guard.look().await?;
+            }
+            discovery.check_known().await?;
+        }
         Ok(std::mem::take(&mut *lock(&discovery.found)))
     }
 

@@ -15,8 +15,8 @@ use crate::identity::{Doubt, Identity, Known, LOST_PARTITION, is_same_type};
 use crate::inspect::{CHANGED, Followed, REREAD, ask, inspect};
 use crate::log::{SharedSlot, lock};
 use crate::settings::SourceSettings;
-use crate::storage;
 use crate::wire::Dialer;
+use crate::{shards, storage};
 
 /// A transaction keeps the lock on its id until others see its commit.
 const IS_RUNNING: &str =
@@ -104,6 +104,10 @@ impl Guard<'_> {
         let followed = self.dialer.in_time(inspect(self.client, settings)).await?;
         let was = self.known.lock().identity.clone();
         followed.check_same(&was, settings)?;
+        let lost = Vec::from_iter(
+            was.partitions.keys().filter(|id| !followed.identity.partitions.contains_key(*id)),
+        );
+        self.dialer.in_time(shards::check_detached(self.client, settings, &lost)).await?;
         let doubts = self.dialer.in_time(self.doubts(&followed, &was)).await?;
         self.note(doubts, Some(&followed.identity))?;
         Ok(followed)

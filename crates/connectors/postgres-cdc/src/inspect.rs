@@ -132,7 +132,7 @@ pub async fn inspect(client: &Client, settings: &SourceSettings) -> Result<Follo
         return Err(not_ready(format!("{user} may not use the schema {schema}"), fix));
     }
     let Some(table) = Table::describe(client, &settings.table).await? else {
-        if settings.is_shard {
+        if settings.pattern.is_some() {
             return Err(changed(settings, "was dropped or renamed"));
         }
         let problem = format!("{} has no table {}", settings.server, settings.table);

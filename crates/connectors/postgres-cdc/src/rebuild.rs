@@ -47,6 +47,11 @@ fn leave_out_unserved(names: &mut Vec<Option<ShardName>>, request: ReplayRequest
     }
 }
 
+/// Whether the source is to go on in a slot that it has not read before.
+fn changes_slot(own: &SourceSettings, served: &[SavedTable]) -> bool {
+    own.keeps_slot() && served.first().is_none_or(|table| table.submission.slot != own.slot)
+}
+
 /// The settings of all rounds. The sources of one database and role share a scratch slot, whatever their own
 /// are. Names of slots hold for a whole server, so the others need another.
 fn scratch_settings(request: ReplayRequest<'_>) -> Result<SettingsMap> {
@@ -80,6 +85,9 @@ impl Replay for PostgresCdcSource {
             slot::check_room(&visit).await?;
         }
         check_source(&visit).await?;
+        if changes_slot(&own, &tables_of(request.served.unwrap_or_default())?) {
+            slot::check_usable(&visit.client, &own).await?;
+        }
         let table = &own.table;
         let expired = match own.start {
             Start::Latest | Start::Committed => {
@@ -169,7 +177,12 @@ impl Replay for PostgresCdcSource {
             }
         }
         let scratch = checked(&scratch_settings(request)?, SourceSettings::read)?;
-        slot::provide(&Visit::begin(own, Purpose::Change).await?, &scratch, needed).await?;
+        let visit = Visit::begin(own, Purpose::Change).await?;
+        if changes_slot(&visit.dialer.settings, &served) {
+            // No run serves, so a reader is another job's. Up to here, the old revision can go on.
+            slot::wait_until_free(&visit.client, &visit.dialer, &[]).await?;
+        }
+        slot::provide(&visit, &scratch, needed).await?;
         for saved in built.iter_mut().filter(|saved| saved.split.index == ROWS) {
             saved.split.description = shards::description(&tables);
             saved.split.position = shards::position(&tables);

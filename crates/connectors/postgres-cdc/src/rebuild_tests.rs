@@ -5,9 +5,9 @@ use weir_testkit::PostgresServer;
 use weir_testkit::source_contract::SettingsMap;
 
 use crate::PostgresCdcSource;
-use crate::inspect::CHANGED;
+use crate::inspect::{CHANGED, SETUP};
 use crate::shared_tests::{Group, table};
-use crate::slot::LOST;
+use crate::slot::{IN_USE, LOST};
 use crate::tests::{Job, Saved, WAITING_FOR_SLOT, connect, server, until, with};
 
 const SOURCE: PostgresCdcSource = PostgresCdcSource;
@@ -200,4 +200,24 @@ async fn snapshot_lacks_the_history_of_a_source_that_keeps_truncated_rows() {
         let build = Build { served: served.clone(), ..Build::of(settings) };
         assert_eq!(SOURCE.history(build.request()).await.unwrap().expired.is_some(), has_expired);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slot_of_another_reader_is_refused_before_the_handover() {
+    let database = server(&[]);
+    let given = table(&database, "t");
+    database.psql("SELECT pg_create_physical_replication_slot('standby')");
+    let physical = Build::of(&with(&given, &[("slot_name", "standby")]));
+    assert_eq!(SOURCE.history(physical.request()).await.unwrap_err().code, SETUP);
+
+    let (mut build, program) = (Build::of(&given), connect(&given).await);
+    program.batch_execute("SELECT pg_advisory_lock(x'57454952'::int, hashtext('shop'))").await.unwrap();
+    assert_eq!(SOURCE.history(build.request()).await.unwrap_err().code, IN_USE);
+    program.batch_execute("SELECT pg_advisory_unlock_all()").await.unwrap();
+
+    // Until the cut, this could be another source of the same job.
+    let _other_job = Job::started(&database, &table(&database, "other")).await;
+    SOURCE.history(build.request()).await.unwrap();
+    let mut built = splits(&build.round(None).await);
+    assert_eq!(SOURCE.resume(build.request(), &mut built).await.unwrap_err().code, IN_USE);
 }

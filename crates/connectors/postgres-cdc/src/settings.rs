@@ -62,8 +62,8 @@ pub struct SourceSettings {
     pub silence_timeout: Duration,
     /// The names as they are given, or those of one shard.
     pub table: TableName,
-    /// Whether a pattern has selected that table.
-    pub is_shard: bool,
+    /// The pattern that has selected that shard.
+    pub pattern: Option<TableName>,
     pub slot: String,
     /// Whether the reader makes a slot of its own instead, which ends with it.
     pub is_slot_temporary: bool,
@@ -144,7 +144,7 @@ impl SourceSettings {
             server,
             silence_timeout,
             table: TableName { schema: Some(own.value("schema_name")), name: own.value("table_name") },
-            is_shard: false,
+            pattern: None,
             slot,
             is_slot_temporary,
             has_failover,
@@ -178,7 +178,7 @@ impl SourceSettings {
             |round: Round| Round { end: self.shard_ends.of(name).unwrap_or(round.end), ..round };
         SourceSettings {
             table,
-            is_shard: name.is_some(),
+            pattern: name.map(|_| self.table.clone()),
             round: self.round.map(with_own_end),
             ..self.clone()
         }

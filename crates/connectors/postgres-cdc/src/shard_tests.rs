@@ -169,3 +169,33 @@ async fn rebuild_follows_each_shard_of_the_serving_run_and_cures_a_dropped_one()
     cured.catch_up(&database).await;
     assert_shards(&cured, &database, &["t_2", "t_3"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_that_come_under_a_new_name_stop_the_job_before_they_are_read_twice() {
+    let database = server(&[]);
+    ["renamed_1", "attached_1", "detached_1"].into_iter().for_each(|name| shard(&database, name, 2));
+    let adopt = |prefix: &str| {
+        format!(
+            "CREATE TABLE {prefix}_2 (id int PRIMARY KEY, n int) PARTITION BY RANGE (id);
+            ALTER TABLE {prefix}_2 REPLICA IDENTITY FULL;
+            ALTER TABLE {prefix}_2 ATTACH PARTITION {prefix}_1 DEFAULT"
+        )
+    };
+    database.psql(&adopt("detached"));
+    let changes = [
+        ("renamed", "ALTER TABLE renamed_1 RENAME TO renamed_2".to_owned(), "was dropped or renamed"),
+        ("attached", adopt("attached"), "only through a parent"),
+        ("detached", "ALTER TABLE detached_2 DETACH PARTITION detached_1".to_owned(), "as a new table"),
+    ];
+    let mut jobs = Vec::new();
+    for (prefix, ..) in &changes {
+        let names = format!("{prefix}_.");
+        let own = [("table_name", &*names), ("slot_name", prefix), ("truncate", "ignore")];
+        jobs.push(Job::started(&database, &with(&pattern(&database), &own)).await);
+    }
+    changes.iter().for_each(|(_, sql, _)| drop(database.psql(sql)));
+    for (job, (.., reason)) in jobs.iter_mut().zip(changes) {
+        let error = job.try_read_until(|job| job.seen.changes.len() > 2).await.unwrap_err();
+        assert!(error.message.contains(reason) && error.message.contains("weir "), "{error}");
+    }
+}

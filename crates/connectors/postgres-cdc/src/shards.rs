@@ -11,7 +11,7 @@ use weir_core::{Settings, Value};
 use weir_operator_api::{Result, Split};
 use weir_postgres::{TableName, failure};
 
-use crate::inspect::{ask, not_ready};
+use crate::inspect::{ask, changed, not_ready};
 use crate::position::{Lsn, Point, Position, Submission, damaged};
 use crate::settings::{MetadataField, SourceSettings, Start};
 use crate::stored::{count, field, items, optional, text};
@@ -31,7 +31,7 @@ const MATCHING: &str = "
         WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^(pg_|information_schema$)'
             AND (n.nspname = $1::text OR n.nspname ~* ('^(?:' || $1::text || ')$'))
             AND (c.relname = $2::text OR c.relname ~* ('^(?:' || $2::text || ')$')))
-    SELECT nspname, relname FROM matching own WHERE NOT EXISTS (
+    SELECT nspname, relname, oid::text FROM matching own WHERE NOT EXISTS (
         SELECT FROM pg_partition_ancestors(own.oid::regclass) parent
         WHERE parent.relid <> own.oid AND parent.relid IN (SELECT oid FROM matching))
     ORDER BY 1, 2";
@@ -66,7 +66,24 @@ pub fn may_be_pattern(name: &str) -> bool {
 ///
 /// **Errors**: `postgres-cdc-setup` if they are no regular expressions.
 pub async fn matching(client: &Client, settings: &SourceSettings) -> Result<Vec<ShardName>> {
-    let names = &settings.table;
+    Ok(matching_with_ids(client, settings).await?.into_iter().map(|(name, _)| name).collect())
+}
+
+/// Checks that none of the partitions that a shard has `lost` is a shard of its own since.
+///
+/// **Errors**: `postgres-cdc-changed`, whatever the settings ignore or trust.
+pub async fn check_detached(client: &Client, settings: &SourceSettings, lost: &[&String]) -> Result<()> {
+    if settings.pattern.is_none() || lost.is_empty() {
+        return Ok(());
+    }
+    let matching = matching_with_ids(client, settings).await?;
+    let Some((name, _)) = matching.iter().find(|(_, id)| lost.contains(&id)) else { return Ok(()) };
+    let name = name.in_catalog();
+    Err(changed(settings, format!("has lost the partition {name}, which would be read as a new table")))
+}
+
+async fn matching_with_ids(client: &Client, settings: &SourceSettings) -> Result<Vec<(ShardName, String)>> {
+    let names = settings.pattern.as_ref().unwrap_or(&settings.table);
     let rows = client.query(MATCHING, &[&names.schema, &names.name]).await.map_err(|error| {
         match error.as_db_error().filter(|refusal| *refusal.code() == SqlState::INVALID_REGULAR_EXPRESSION) {
             Some(refusal) => not_ready(
@@ -76,7 +93,7 @@ pub async fn matching(client: &Client, settings: &SourceSettings) -> Result<Vec<
             None => failure("query PostgreSQL", error),
         }
     })?;
-    Ok(rows.iter().map(|row| ShardName { schema: row.get(0), table: row.get(1) }).collect())
+    Ok(rows.iter().map(|row| (ShardName { schema: row.get(0), table: row.get(1) }, row.get(2))).collect())
 }
 
 /// The tables of a new source, of which there is at least one.

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use postgres_protocol::message::frontend;
-use tokio_postgres::Client;
+use tokio_postgres::{Client, Row};
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{failure, quote, unreachable};
 
@@ -251,20 +251,37 @@ pub async fn provide(visit: &Visit, original: &SourceSettings, needed: Lsn) -> R
     ask(client, sql, &[&original.slot, &settings.slot]).await.map(drop)
 }
 
+/// Checks that the slot is missing or of the right kind, and that no other program reads it. A reader of
+/// Weir passes, since it may be another source of the same job.
+///
+/// **Errors**: `postgres-cdc-slot-in-use`, `postgres-cdc-setup`.
+pub async fn check_usable(client: &Client, settings: &SourceSettings) -> Result<()> {
+    state(client, settings).await?;
+    let holders = ask(client, HOLDERS, &[&LOCK_CLASS, &settings.slot]).await?;
+    let foreign = holders.iter().find(|holder| !holder.get::<_, &str>(1).starts_with("weir-cdc"));
+    foreign.map_or(Ok(()), |holder| Err(in_use(&settings.slot, holder)))
+}
+
+fn in_use(slot: &str, holder: &Row) -> OperatorError {
+    let (process, application): (i32, &str) = (holder.get(0), holder.get(1));
+    let message = format!(
+        "the slot '{slot}' is read by the server's process {process} ('{application}'), and two readers \
+         would each miss changes: give each job its own slot, and the tables that share one the same host \
+         name and user"
+    );
+    OperatorError::user(IN_USE, message)
+}
+
 /// The caller bounds the wait for its `own` connections, which were told to end.
-async fn wait_until_free(client: &Client, dialer: &Dialer, own: &[String]) -> Result<()> {
+///
+/// **Errors**: `postgres-cdc-slot-in-use`.
+pub async fn wait_until_free(client: &Client, dialer: &Dialer, own: &[String]) -> Result<()> {
     let (slot, deadline) = (&dialer.settings.slot, dialer.clock.monotonic() + HANDOVER);
     loop {
         let is_late = dialer.clock.monotonic() > deadline;
         let Some(row) = ask(client, HOLDERS, &[&LOCK_CLASS, slot]).await?.pop() else { return Ok(()) };
-        let (process, application): (i32, &str) = (row.get(0), row.get(1));
-        if is_late && !own.iter().any(|name| name == application) {
-            let message = format!(
-                "the slot '{slot}' is read by the server's process {process} ('{application}'), and two \
-                 readers would each miss changes: give each job its own slot, and the tables that share one \
-                 the same host name and user"
-            );
-            return Err(OperatorError::user(IN_USE, message));
+        if is_late && !own.iter().any(|name| name == row.get::<_, &str>(1)) {
+            return Err(in_use(slot, &row));
         }
         dialer.clock.sleep(POLL).await;
     }
