@@ -11,6 +11,11 @@ use crate::rehearsal::{changed, declared};
 /// other values do not fit their types exactly should come with all of them null. It then counts as changed.
 pub const TARGET_KEY: &str = "rebuild.target";
 
+/// In the metadata of the schema of such a source: its target may keep a key in another spelling, and a
+/// deletion there loses more than writing the row restores. Before any deletion, its sink then gets each row
+/// whose key was not read as an `UpdateBefore`. It must not write those, nor delete the rows that they find.
+pub const RESPELLS_KEYS: &str = "weir.respells-keys";
+
 /// The target of a sink that keeps one row for each key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyedTarget {

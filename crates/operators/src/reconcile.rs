@@ -3,7 +3,8 @@
 //!
 //! In a build it collects the last row of each key. In the reconciling job it restores them, and judges each
 //! row of the sink's target as it comes. At the end it emits the deletions, and only then the rows that are
-//! missing or differ: two keys may be one for the target, which must be left with the wanted row.
+//! missing or differ: two keys may be one for the target, which must be left with the wanted row. A
+//! target that [respells keys](RESPELLS_KEYS) is told beforehand which rows were not found under their key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::join::visible;
 use weir_graph::reconcile::{Reconcile, ReconcileStep};
 use weir_operator_api::capability::{Request, RowKeeper};
+use weir_operator_api::reconcile::RESPELLS_KEYS;
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::RestoredTables;
 use weir_state::row_codec::RowCodec;
@@ -101,6 +103,8 @@ struct Corrector {
     /// `None` if the target is not read with all those columns, so that every row is in doubt.
     codec: Option<RowCodec>,
     keeps_rows: bool,
+    /// Whether the sink must learn of the rows that were not found, before its first deletion.
+    owes_unfound: bool,
     emitting: Emitting,
     /// The last watermark has come. It is passed on after the rows.
     has_last_watermark: bool,
@@ -121,6 +125,7 @@ enum Verdict {
 
 enum Emitting {
     Nothing,
+    Unfound(AllRows),
     Deletions(AllRows),
     Rows(AllRows),
 }
@@ -150,6 +155,7 @@ impl Corrector {
             codec: rows.fields().iter().all(is_read).then(|| RowCodec::new(&rows)).transpose()?,
             rows,
             keeps_rows,
+            owes_unfound: context.inputs.iter().any(|target| target.metadata().contains_key(RESPELLS_KEYS)),
             emitting: Emitting::Nothing,
             has_last_watermark: false,
             output: Arc::clone(&context.output),
@@ -217,8 +223,8 @@ impl Corrector {
         self.rows.fields().iter().map(column).collect()
     }
 
-    /// Those of some wanted rows that the target does not have.
-    fn lacking(&mut self, wanted: Vec<ArrayRef>) -> Result<Vec<ArrayRef>> {
+    /// Those of some wanted rows whose key was not found, and if `with_wrong`, those that differ there.
+    fn lacking(&mut self, wanted: Vec<ArrayRef>, with_wrong: bool) -> Result<Vec<ArrayRef>> {
         if self.codec.is_none() {
             return Ok(wanted);
         }
@@ -227,7 +233,8 @@ impl Corrector {
         state.load_keys(&columns_of(&wanted, &self.key)?, wanted.num_rows())?;
         let found = state.columns.decode(state.keys.ids())?;
         let mut are_right = found[self.key.len() + 1].as_boolean().values().iter();
-        let is_lacking = |id: &u32| Some(!state.columns.has(*id) || are_right.next() != Some(true));
+        let is_lacking =
+            |id: &u32| Some(!state.columns.has(*id) || are_right.next() != Some(true) && with_wrong);
         let is_lacking: BooleanArray = state.keys.ids().iter().map(is_lacking).collect();
         state.drop_unused_keys();
         drop(state);
@@ -306,13 +313,24 @@ impl Operator for Corrector {
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
         match &mut self.emitting {
             Emitting::Nothing => return Ok(Progress::Done),
+            Emitting::Unfound(all) => match self.wanted.next_rows(all, self.batch_rows)? {
+                Some(wanted) => {
+                    let unfound = self.lacking(wanted, false)?;
+                    self.emit(unfound, ChangeKind::UpdateBefore, out)?;
+                }
+                None => self.emitting = Emitting::Deletions(self.found.read_all()?),
+            },
             Emitting::Deletions(all) => match self.found.next_rows(all, self.batch_rows)? {
+                Some(found) if self.owes_unfound && found[self.key.len()].as_boolean().false_count() > 0 => {
+                    self.owes_unfound = false;
+                    self.emitting = Emitting::Unfound(self.wanted.read_all()?);
+                }
                 Some(found) => self.emit(self.deletions(&found)?, ChangeKind::Delete, out)?,
                 None => self.emitting = Emitting::Rows(self.wanted.read_all()?),
             },
             Emitting::Rows(all) => match self.wanted.next_rows(all, self.batch_rows)? {
                 Some(wanted) => {
-                    let lacking = self.lacking(wanted)?;
+                    let lacking = self.lacking(wanted, true)?;
                     self.emit(lacking, ChangeKind::UpdateAfter, out)?;
                 }
                 None => {

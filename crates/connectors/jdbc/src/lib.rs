@@ -12,6 +12,7 @@
 //! piece              lines as they are written ahead
 //! sink, preflight    the factory of the sink, and what it refuses at submission
 //! buffer, writer     collects lines; writes them ahead, or at once
+//! respelled          spares the rows that a rebuild finds under another spelling of their key
 //! apply              lines -> the table, or the table of rejects
 //! own_table          creates that table, and the one of markers
 //! marker, publish    exactly once: one transaction for each slot and checkpoint
@@ -42,6 +43,7 @@ mod piece;
 mod postgres;
 mod preflight;
 mod publish;
+mod respelled;
 mod retire;
 mod sample;
 mod scan;

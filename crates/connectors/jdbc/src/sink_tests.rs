@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, BinaryArray, Int8Array, RecordBatch};
 use arrow_schema::Schema;
-use weir_core::batch::change_field;
+use weir_core::batch::{AGAIN_KEY, change_field};
 use weir_core::{Batch, CheckpointId};
 use weir_operator_api::sink::Lull;
 use weir_operator_api::{Result, SinkContext, SinkCut, SinkFactory};
@@ -16,6 +16,7 @@ use crate::tests::{Database, error_of, on_both};
 
 on_both!(
     odd_names_and_bytes_arrive,
+    rebuild_spares_the_rows_whose_keys_the_table_respells,
     advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk,
     g12_values_arrive_rounded_or_as_dead_letters,
     g12_rows_that_break_constraints_stop_the_job_or_are_set_aside,
@@ -41,6 +42,35 @@ fn with_changes(rows: &RecordBatch, kinds: &[i8]) -> RecordBatch {
     let fields: Vec<_> = rows.schema().fields().iter().cloned().chain([change_field().into()]).collect();
     let columns = rows.columns().iter().cloned().chain([Arc::new(Int8Array::from(kinds.to_vec())) as _]);
     RecordBatch::try_new(Arc::new(Schema::new(fields)), columns.collect()).unwrap()
+}
+
+async fn rebuild_spares_the_rows_whose_keys_the_table_respells(database: Database) {
+    let uuids = ["A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"];
+    let collated = database.pick("CITEXT", "VARCHAR(9) COLLATE utf8mb4_general_ci");
+    let exact = database.pick("TEXT", "VARCHAR(9) COLLATE utf8mb4_nopad_bin");
+    database.sql(database.pick("CREATE EXTENSION citext", "SELECT 1"));
+    // The column, the job's type, its key, that key as it is read back, another one, and the rows left.
+    for (column, declared, [wanted, stored], other, left) in [
+        ("UUID", "STRING", uuids, "b0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11", "2 7"),
+        (collated, "STRING", ["Bob", "bob"], "eve", "2 7"),
+        ("CHAR(5)", "STRING", ["\"ab \"", "ab"], "cd", "2 7"),
+        ("TIME(0)", "TIME", ["01:02:03.6", "01:02:04"], "01:02:03", "2 7"),
+        (exact, "STRING", ["Bob", "bob"], "eve", "2 0"),
+    ] {
+        database.sql(&format!(
+            "DROP TABLE IF EXISTS t; CREATE TABLE t (k {column} PRIMARY KEY, v INT, own INT DEFAULT 0);
+             INSERT INTO t VALUES ('{stored}', 1, 7), ('{other}', 1, 7)"
+        ));
+        let rows = format!("{wanted} 2 | {stored} - | {other} - | {wanted} 2");
+        let rows = read_rows(&schema(&format!("k {declared}, v INT")), &rows);
+        let changes = with_changes(&rows, &[1, 3, 3, 2]);
+        let mut corrections = Schema::clone(&changes.schema());
+        corrections.metadata.insert(AGAIN_KEY.to_owned(), String::new());
+        let settings = database.settings("t", &[("key", "k"), AT_ONCE]);
+        let bad = write(&settings, changes.with_schema(Arc::new(corrections)).unwrap()).await.unwrap();
+        assert_eq!(bad, [""; 0]);
+        assert_eq!(database.sql("SELECT CONCAT(v, ' ', own) FROM t"), left, "{column}");
+    }
 }
 
 async fn g12_values_arrive_rounded_or_as_dead_letters(database: Database) {

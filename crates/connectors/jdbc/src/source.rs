@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use arrow_schema::SchemaRef;
+use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -11,7 +11,7 @@ use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
 use weir_connector_spec::NEEDED_ROWS;
 use weir_core::{Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::reconcile::TARGET_KEY;
+use weir_operator_api::reconcile::{RESPELLS_KEYS, TARGET_KEY, target_key};
 use weir_operator_api::rehearsal::{Reading, RehearsalInput};
 use weir_operator_api::{
     OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, SplitStart, Stall,
@@ -85,13 +85,23 @@ impl SourceSettings {
         let ignores_replacement = own.value("ignore_replacement");
         Some(SourceSettings {
             address: address?,
-            schema: schema?,
+            schema: with_respelling(schema?, &target_key(settings).unwrap_or_default()),
             page_rows,
             needed_rows,
             ranges,
             ignores_replacement,
         })
     }
+}
+
+/// Marks the columns of a sink's target, unless its key has only whole numbers, which have one spelling.
+fn with_respelling(schema: SchemaRef, key: &[String]) -> SchemaRef {
+    if schema.fields().iter().all(|field| !key.contains(field.name()) || field.data_type().is_integer()) {
+        return schema;
+    }
+    let mut marked = Schema::clone(&schema);
+    marked.metadata.insert(RESPELLS_KEYS.to_owned(), String::new());
+    marked.into()
 }
 
 /// Reads the declared columns, which a database must be able to give.

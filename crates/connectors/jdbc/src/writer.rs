@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
 use weir_connector_kit::intake::{self, Collector, Intake};
+use weir_core::batch::AGAIN_KEY;
 use weir_core::{Batch, ChangeKind};
 use weir_operator_api::{
     BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext, SinkCut,
@@ -23,6 +24,7 @@ use crate::link::{Link, Retries};
 use crate::own_table::REJECTS;
 use crate::piece::{Changes, description};
 use crate::preflight;
+use crate::respelled::SparingWriter;
 use crate::sink::{SinkSettings, written};
 use crate::table::{Target, names};
 use crate::watch::Watch;
@@ -70,7 +72,9 @@ impl Writer {
         if settings.is_ordered == Some(true) {
             changes = changes.in_one_subtask();
         }
-        Ok(changes.before(Writer {
+        let is_corrected = context.input.metadata().contains_key(AGAIN_KEY);
+        let sparing = is_corrected.then(|| (settings.clone(), target.clone(), context.memory.buffer()));
+        let writer = changes.before(Writer {
             buffer: Buffer::new(order(&settings, &target)),
             memory: context.memory.buffer(),
             settings,
@@ -83,7 +87,13 @@ impl Writer {
             written_ahead: Vec::new(),
             idle: None,
             rejects: None,
-        }))
+        });
+        Ok(match sparing {
+            Some((settings, target, memory)) => {
+                Box::new(SparingWriter::new(writer, settings, target, memory))
+            }
+            None => writer,
+        })
     }
 
     async fn look(&mut self) -> Result<()> {

@@ -1,11 +1,14 @@
 //! Tests of `reconcile.rs`: a build is collected, restored, and compared with a target.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use arrow_schema::{Schema, SchemaRef};
 use expect_test::expect;
 use proptest::prelude::*;
 use weir_core::{EventTime, OutputTag};
 use weir_graph::reconcile::{Reconcile, ReconcileStep};
+use weir_operator_api::reconcile::RESPELLS_KEYS;
 use weir_state::StateTable;
 use weir_testkit::{Runner, context, schema};
 
@@ -29,8 +32,11 @@ fn collected(rows: &str, script: &str) -> Vec<StateTable> {
 }
 
 fn corrector(rows: &str, target: Option<&str>, keeps_rows: bool, state: Vec<StateTable>) -> Runner {
+    corrector_of(rows, target.into_iter().map(schema).collect(), keeps_rows, state)
+}
+
+fn corrector_of(rows: &str, inputs: Vec<SchemaRef>, keeps_rows: bool, state: Vec<StateTable>) -> Runner {
     let reconcile = by_k(ReconcileStep::correct(&schema(rows), keeps_rows));
-    let inputs = target.into_iter().map(schema).collect();
     let (mut context, clock) = context(inputs, reconcile.output().expect("it corrects"));
     context.batch_rows = 3;
     let mut runner =
@@ -65,6 +71,18 @@ fn deletions_come_first_and_right_rows_are_left_alone() {
           wm max
     "#]]
     .assert_eq(&corrector.run("rows 1 same | 1 other | 1 gone\nwm max\nend"));
+}
+
+#[test]
+fn target_that_respells_keys_learns_of_unfound_rows_before_any_deletion() {
+    let emitted = |rows| {
+        let mut target = Schema::clone(&schema("k STRING, v BIGINT"));
+        target.metadata.insert(RESPELLS_KEYS.to_owned(), String::new());
+        let build = collected(CHANGES, "rows A 1 0 | b 1 0 | c 1 0 | d 1 0");
+        corrections(corrector_of(CHANGES, vec![Arc::new(target)], false, build), rows)
+    };
+    assert_eq!(emitted("rows b 2 | c 1 | d 1 | a 1"), ["-U A 1", "-D a -", "+U A 1", "+U b 1"]);
+    assert_eq!(emitted("rows b 1 | c 1 | d 1"), ["+U A 1"], "nothing is deleted");
 }
 
 #[test]
