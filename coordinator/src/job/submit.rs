@@ -206,7 +206,7 @@ pub(crate) async fn examine(
         judgement = judge(&job, point, context).await;
         judgement.risks.extend(risks);
     }
-    padded::remember(&mut job.graph, &judgement.padded);
+    padded::remember(&mut job.graph, &judgement.padded, manifest);
     if let Some(found) = &mut found {
         rewind::settle(&job, found, occasion, context.clock.wall_unix_us(), &mut judgement);
     }

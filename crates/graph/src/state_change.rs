@@ -45,6 +45,7 @@ mod pattern;
 mod places;
 mod process;
 mod rewired;
+mod span;
 mod updating;
 mod verdict;
 
@@ -57,6 +58,7 @@ pub use lineage::family_of;
 pub use moved::moved_step;
 pub use padding::PaddedColumn;
 pub use rewired::rewired;
+pub use span::state_span;
 pub use verdict::{
     LOCATING, NEW_UID, NEW_UIDS_BEFORE, NO_SUCH_UID, Verdict, operators_with_state, verdicts,
     verdicts_with_padding, without_advice,

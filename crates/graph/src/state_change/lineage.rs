@@ -15,7 +15,9 @@ use weir_core::{OutputTag, Settings, Value};
 use super::call;
 use super::derived_ttl::is_relay;
 use super::meaning::{Columns, Digest, Lack, Meaning, cast_column, digest, is_distinct, name_of, read_by};
-use super::padding::{PaddedColumn, deciding_lack, mark_padded, padded_columns};
+use super::padding::{
+    PaddedColumn, deciding_lack, gathered_lacks, mark_padded, mark_results, padded_columns, summed_span,
+};
 use crate::call::kept::{self, Keeping, KeptResults};
 use crate::catalog::Catalog;
 use crate::descriptor::OperatorKind;
@@ -96,6 +98,8 @@ pub(super) struct Step<'a> {
     pub(super) deciding_lack: Option<Rc<Lack>>,
     /// The columns that some of its stored rows lack.
     pub(super) padded: Vec<PaddedColumn>,
+    /// As [`summed_span`] gives it.
+    pub(super) summed_span: i64,
     pub(super) output: Stream,
 }
 
@@ -156,16 +160,28 @@ impl<'a> Lineage<'a> {
             let own = senders.range((uid, 0)..=(uid, usize::MAX));
             let inputs = own.map(|((_, side), sender)| lineage.input(*sender, operator, *side)).collect();
             let output = Stream::default();
-            let mut step =
-                Step { operator, kind, inputs, rule: 0, deciding_lack: None, padded: Vec::new(), output };
+            let mut step = Step {
+                operator,
+                kind,
+                inputs,
+                rule: 0,
+                deciding_lack: None,
+                padded: Vec::new(),
+                summed_span: 0,
+                output,
+            };
+            step.summed_span = summed_span(&step, &lineage.steps);
             let old = before.and_then(|before| before.restored_by(operator));
             let mut inputs = old.map_or_else(|| step.inputs.clone(), |old| step.inputs_in_state(old));
-            mark_padded(uid, &mut inputs, old.map_or(padded, |old| &old.padded));
-            step.padded = padded_columns(&step, &inputs);
+            let padded = old.map_or(padded, |old| &old.padded);
+            mark_padded(uid, &mut inputs, padded);
+            let gathered = gathered_lacks(&step, old, padded, catalog);
             let joined = joined(&step.kind, &inputs);
             step.rule = rule(&step, &joined.columns).wrapping_add((changed == Some(uid)).into());
-            step.deciding_lack = deciding_lack(&step, &inputs);
+            step.deciding_lack = deciding_lack(&step, &inputs, &gathered, catalog);
             step.output = step.output(&inputs, joined);
+            mark_results(&mut step, &inputs, &gathered);
+            step.padded = padded_columns(&step, &inputs, &gathered);
             step.note_updates(old.is_some());
             if let Some(old) = old.filter(|_| step.kind == OperatorKind::Source) {
                 for (name, meaning) in &mut step.output.columns {
@@ -448,6 +464,19 @@ impl Step<'_> {
         calls.iter().map(|sql| (sql.as_str(), span.clone())).collect()
     }
 
+    /// Whether its state has the values of its aggregates, and not only the rows that they are computed from.
+    pub(super) fn has_totals(&self) -> bool {
+        match &self.kind {
+            OperatorKind::Over(over) => over.order_by.is_none(),
+            kind => matches!(kind, OperatorKind::Window(_) | OperatorKind::GroupAggregate(_)),
+        }
+    }
+
+    /// The names of the aggregates in its state.
+    pub(super) fn aggregates(&self) -> Vec<String> {
+        self.calls().iter().filter(|_| self.has_totals()).filter_map(|(sql, _)| name_of(sql)).collect()
+    }
+
     /// Its inputs as the state of `old` has them.
     fn inputs_in_state(&self, old: &Step<'_>) -> Vec<Stream> {
         let mut inputs = self.inputs.clone();
@@ -461,8 +490,8 @@ impl Step<'_> {
                     }
                     None if self.keeps_rows() => {
                         let padded = Meaning::new(("padded", meaning.digest), &meaning.text);
-                        let lack =
-                            Some(Rc::new(Lack { uid: self.operator.uid.to_string(), column: name.clone() }));
+                        let uid = self.operator.uid.to_string();
+                        let lack = Some(Rc::new(Lack { uid, column: name.clone(), is_aggregate: false }));
                         *meaning = Meaning { is_padded: true, is_finer: meaning.is_finer, lack, ..padded };
                     }
                     _ => {}

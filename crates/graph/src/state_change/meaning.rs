@@ -41,6 +41,8 @@ pub(super) fn digest(parts: impl Hash) -> Digest {
 pub(super) struct Lack {
     pub(super) uid: String,
     pub(super) column: String,
+    /// Whether it is an aggregate of that step, which has only counted later rows.
+    pub(super) is_aggregate: bool,
 }
 
 /// What the values of a column or an expression are.

@@ -1,6 +1,8 @@
 //! Which changes a pattern operator survives (pure). Its state is rows, each with the variables that it fits;
 //! open matches are found again from them. So conditions, quantifiers, measures and durations may change.
 
+use std::collections::BTreeSet;
+
 use arrow_schema::Schema;
 
 use super::meaning::names_in;
@@ -29,9 +31,7 @@ impl Changes<'_> {
         if !self.problems.is_empty() {
             return;
         }
-        let type_of = |sql: &str, schema: &Schema| Ok(catalog.expression(sql, schema)?.data_type);
-        let before = Formulas::new(was, old, &type_of).unwrap_or_default();
-        let now = Formulas::new(is, new, &type_of).unwrap_or_default();
+        let (before, now) = (formulas(was, old, catalog), formulas(is, new, catalog));
         let (had, needs) = (kept_columns(&before, old), kept_columns(&now, new));
         self.rows((&had, &needs));
         for ((name, sql), condition) in is.variables.iter().zip(&is.conditions).zip(&now.conditions) {
@@ -53,6 +53,28 @@ impl Changes<'_> {
             }
         }
     }
+}
+
+fn formulas(pattern: &Pattern, input: &Schema, catalog: &dyn Catalog) -> Formulas {
+    let type_of = |sql: &str, schema: &Schema| Ok(catalog.expression(sql, schema)?.data_type);
+    Formulas::new(pattern, input, &type_of).unwrap_or_default()
+}
+
+/// The columns that the rows of its open matches have.
+pub(super) fn columns_of_matches(
+    pattern: &Pattern,
+    input: &Schema,
+    catalog: &dyn Catalog,
+) -> BTreeSet<String> {
+    let kept = kept_columns(&formulas(pattern, input, catalog), input);
+    kept.fields().iter().map(|field| field.name().clone()).collect()
+}
+
+/// The names in those of its conditions that read the rows of open matches.
+pub(super) fn read_from_matches(pattern: &Pattern, input: &Schema, catalog: &dyn Catalog) -> Vec<String> {
+    let conditions = pattern.conditions.iter().zip(formulas(pattern, input, catalog).conditions);
+    let of_matches = conditions.filter(|(_, condition)| !matches!(condition, Condition::Row(_)));
+    of_matches.filter_map(|(sql, _)| sql.as_deref()).flat_map(names_in).collect()
 }
 
 fn kept_columns(formulas: &Formulas, input: &Schema) -> Schema {

@@ -6,9 +6,9 @@
 //! | what a key, an ordering or the event time is | refused |
 //! | what another column in state is | refused; a risk in a job file, if no row is taken back by its values |
 //! | anything between it and the operator that updates its rows | refused: old rows would not be taken back |
-//! | it has a new aggregate | a risk: it counts from now on; refused if rows are taken back |
+//! | it has a new aggregate | a risk: it counts from now on; refused if it decides or takes back rows |
 //! | its rows have a new column | restored: null in earlier rows; refused where that decides results |
-//! | nothing, but an earlier change has added a column | refused if that begins to decide results |
+//! | nothing, but an earlier change has added either | refused if that begins to decide results |
 //! | the operator is new, and its input updates old rows | refused; a risk for a sink |
 //!
 //! A job file has more freedom because its author names the operators and the columns. SQL numbers them, so
@@ -24,7 +24,7 @@ use super::call::new_code;
 use super::derived_ttl::is_relay;
 use super::growth::can_count_running_time;
 use super::lineage::{Lineage, Step, Stream, family, is_finer};
-use super::meaning::{Digest, Meaning, digest, name_of};
+use super::meaning::{Digest, Meaning, digest};
 use super::padding::{PaddedColumn, Reach, reach};
 use super::places::{Unions, rivals};
 use super::{notation_of, operator_changes};
@@ -327,11 +327,14 @@ impl Judge<'_> {
         let decisions = readers.filter_map(|step| Some((step, step.deciding_lack.as_ref()?)));
         let mut own = decisions.filter(|(_, lack)| lack.uid == self.step.operator.uid.as_str());
         if let Some((reader, lack)) = own.next().filter(|_| self.verdict.problems.is_empty()) {
-            let reason = format!(
-                "its stored rows lack the column '{}', on which the results of '{}' would depend",
-                lack.column, reader.operator.uid
+            let what = match lack.is_aggregate {
+                true => format!("its state lacks the earlier rows of the aggregate '{}'", lack.column),
+                false => format!("its stored rows lack the column '{}'", lack.column),
+            };
+            self.refuse(
+                "",
+                &format!("{what}, on which the results of '{}' would depend", reader.operator.uid),
             );
-            self.refuse("", &reason);
         }
     }
 
@@ -339,11 +342,7 @@ impl Judge<'_> {
     fn added_results(&mut self, before: &Step<'_>) {
         use OperatorKind::*;
         let step = self.step;
-        let has_totals = match &step.kind {
-            Over(over) => over.order_by.is_none(),
-            kind => matches!(kind, Window(_) | GroupAggregate(_)),
-        };
-        if !has_totals {
+        if !step.has_totals() {
             let is_computed =
                 |name: &&String| !step.inputs.iter().any(|input| input.columns.contains_key(*name));
             let added = step.output.columns.keys().filter(|name| !before.output.columns.contains_key(*name));
@@ -352,8 +351,7 @@ impl Judge<'_> {
             }
             return;
         }
-        let [had, has] = [before, step]
-            .map(|step| Vec::from_iter(step.calls().iter().filter_map(|(sql, _)| name_of(sql))));
+        let [had, has] = [before, step].map(Step::aggregates);
         for name in has.into_iter().filter(|name| !had.contains(name)) {
             if step.inputs[0].updates.is_some() && !matches!(step.kind, Over(_)) {
                 let reason = format!("the new aggregate '{name}' would take back rows that it never counted");
@@ -561,7 +559,7 @@ impl Judge<'_> {
     fn lasting_padding(&mut self, before: &Step<'_>, side: usize) {
         let step = self.step;
         let becomes_table = reach(step, side) == Reach::All && reach(before, side) != Reach::All;
-        let padded = step.padded.iter().find(|column| column.input == side);
+        let padded = step.padded.iter().find(|column| column.input == Some(side));
         if let Some(column) = padded.filter(|_| becomes_table && self.verdict.problems.is_empty()) {
             let lack = format!("its stored rows lack the column '{}'", column.name);
             self.refuse("", &format!("{lack}, and would stay for all later rows to meet"));

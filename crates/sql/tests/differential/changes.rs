@@ -529,6 +529,42 @@ fn column_that_an_earlier_change_has_padded_decides_nothing() {
 }
 
 #[test]
+fn new_aggregate_or_measure_decides_nothing() {
+    let tables = Tables::draw(&mut Dice::new(0), Needs::default()).declarations();
+    let matches = "t0 MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES B.v AS x ADDED
+        PATTERN (A B) WITHIN INTERVAL '8' SECOND DEFINE A AS A.w > 0, B AS B.v > A.v)";
+    let (aggregate, column) = ("the earlier rows of the aggregate", "lack the column");
+    for (view, added, lack) in [
+        (
+            "SELECT k, SUM(v) AS x ADDED FROM t0 GROUP BY k, TUMBLE(ts, INTERVAL '5' SECOND)",
+            "MAX(w)",
+            aggregate,
+        ),
+        ("SELECT k, SUM(v) AS x ADDED FROM t0 GROUP BY k", "MAX(w)", aggregate),
+        (&format!("SELECT * FROM {matches}"), "A.w", column),
+        (&format!("SELECT * FROM {}", matches.replace("A.w > 0", "A.v > 0")), "A.w + 1", column),
+    ] {
+        let script = |added: &str, filter: &str| {
+            format!("{tables} CREATE VIEW r AS {}; SELECT * FROM r {filter}", view.replace("ADDED", added))
+        };
+        let added = format!(", {added} AS y");
+        let (narrow, wide, deciding) = (script("", ""), script(&added, ""), script(&added, "WHERE y > 0"));
+        for scripts in [&[&narrow, &deciding][..], &[&narrow, &wide, &wide, &deciding]] {
+            let refusals = job::last_refusals(&Vec::from_iter(scripts.iter().copied().cloned()));
+            assert!(refusals.concat().contains(lack), "{deciding}: {refusals:?}");
+        }
+        let by_whole_column = script(&added, "WHERE x > 0");
+        let refusals = job::last_refusals(&[narrow, wide, by_whole_column]);
+        assert!(!refusals.concat().contains(lack), "{view}: {refusals:?}");
+    }
+    let script = |added: &str, condition: &str| {
+        format!("{tables} SELECT * FROM {}", matches.replace("ADDED", added).replace("> A.v", condition))
+    };
+    let scripts = [script("", "> A.v"), script(", A.w AS y", "> A.v"), script(", A.w AS y", "> A.v + A.w")];
+    assert!(job::last_refusals(&scripts).concat().contains("lack the column 'w'"));
+}
+
+#[test]
 fn padded_side_of_a_join_keeps_its_ttl() {
     let tables = Tables::draw(&mut Dice::new(0), Needs::default()).declarations();
     let script = |ttl: &str, columns: &str| {
