@@ -9,6 +9,7 @@ mod one_way;
 mod rebuild;
 mod runs;
 mod spans;
+mod sink_keys;
 mod stand_ins;
 mod succession;
 

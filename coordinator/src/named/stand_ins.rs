@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use arrow_schema::DataType;
+use arrow_schema::{DataType, FieldRef, SchemaRef};
 use weir_core::{Settings, Value};
 use weir_graph::config::REWIND_WATERMARK;
+use weir_graph::join::visible;
 use weir_graph::plan::PlannedRole;
 use weir_graph::rebuild::{self, MUTED, RECONCILE, RESTATES, SINK_KEY, TARGET, stand_in_uid};
 use weir_graph::reconcile::{Reconcile, ReconcileStep};
@@ -82,7 +83,10 @@ pub(super) fn reconciling(
             let Some((sink, target)) = submitted.zip(target_of(planned, plan, registry)) else { continue };
             let keeps_rows = keep_rows.contains(&sink.uid) || target.reading.is_err();
             let parallelism = vertex.parallelism.min(plan.options.key_group_count);
-            operators.extend(corrections(sink, planned, target, keeps_rows, parallelism));
+            let KeyedTarget { key, reading } = target;
+            // Keys alone only tell what to delete.
+            let reading = reading.ok().filter(|reading| !keeps_rows || has_rows(reading, planned, registry));
+            operators.extend(corrections(sink, planned, (key, reading), keeps_rows, parallelism));
         }
     }
     let mut config = graph.config.clone();
@@ -98,7 +102,7 @@ pub(super) fn reconciling(
 fn corrections(
     sink: &v1::Operator,
     planned: &PlannedOperator,
-    KeyedTarget { key, reading }: KeyedTarget,
+    (key, reading): (Vec<String>, Option<TargetReading>),
     keeps_rows: bool,
     parallelism: u32,
 ) -> Vec<v1::Operator> {
@@ -107,7 +111,7 @@ fn corrections(
         |name: &String| planned.output.field_with_name(name).is_ok_and(|field| is_exact(field.data_type()));
     let needs_order = key.is_empty() || !(keeps_rows || key.iter().all(is_exact));
     let writers = Some(if needs_order { 1 } else { parallelism });
-    let source = reading.ok().map(|reading| v1::Operator {
+    let source = reading.map(|reading| v1::Operator {
         uid: stand_in_uid(&sink.uid, TARGET),
         kind: reading.source.to_owned(),
         parallelism: Some(parallelism),
@@ -126,6 +130,16 @@ fn corrections(
     };
     let sink = v1::Operator { parallelism: writers, inputs: vec![corrector.uid.clone()], ..sink.clone() };
     source.into_iter().chain([corrector, sink]).collect()
+}
+
+/// Whether a reading gives all columns of the sink, so that rows can be compared.
+fn has_rows(reading: &TargetReading, sink: &PlannedOperator, registry: &Registry) -> bool {
+    let settings = Settings::new("", &reading.settings);
+    let described = registry.source(reading.source).and_then(|source| source.describe(&settings));
+    let is_read = |read: &SchemaRef, field: &FieldRef| {
+        read.field_with_name(field.name()).is_ok_and(|read| read.data_type() == field.data_type())
+    };
+    described.is_some_and(|source| visible(&sink.output).iter().all(|field| is_read(&source.schema, field)))
 }
 
 /// Whether no target pads, rounds or collates values of this type.
