@@ -1,11 +1,9 @@
 //! The source `elasticsearch_keys`, by which a rebuild finds the documents that it has to delete.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
-use serde::de::IgnoredAny;
 use serde_json::{Value as Json, json};
 use weir_connector_kit::configured::{ConfiguredSource, SourceKind};
 use weir_connector_kit::target_keys::{self, KeyPages, Page};
@@ -22,8 +20,6 @@ pub const KEYS: &str = "elasticsearch_keys";
 const PAGE_DOCUMENTS: usize = 5000;
 /// How long the server keeps a scroll between two pages.
 const KEEP_ALIVE: &str = "2m";
-/// By default, a search finds a document a second after it was written.
-const REFRESH_WAIT: Duration = Duration::from_secs(2);
 
 /// Makes sources that read the keys of an index.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,6 +55,7 @@ impl ConfiguredSource for IndexKeys {
         let client = Client::open(address, Arc::new(SystemClock::default())).await?;
         let tried = client.get(&[index, "_search"], "size=0&ignore_unavailable=true").await;
         tried.map_err(|answer| unread(index, &answer))?;
+        refresh(&client, index).await?;
         Ok(target_keys::splits())
     }
 
@@ -78,6 +75,24 @@ fn unread(index: &str, Answer { status, error, .. }: &Answer) -> OperatorError {
     }
 }
 
+/// Makes searches find all documents. No wait can replace that: an index may refresh itself seldom, or never.
+async fn refresh(client: &Client, index: &str) -> Result<()> {
+    let failure = format!("the index {index} cannot be refreshed");
+    match client.post::<Json>(&[index, "_refresh"], "ignore_unavailable=true", Vec::new()).await {
+        Ok(answer) if !has_failed_shard(&answer) => Ok(()),
+        Ok(_) => Err(OperatorError::external(UNAVAILABLE, format!("{failure}: a shard has failed"))),
+        Err(Answer { status: 400..429, error, .. }) => Err(refused(format!(
+            "{failure} ({error}), so its newest documents would be missed: give the user the privilege \
+             'maintenance', or leave old documents there with --keep-rows"
+        ))),
+        Err(answer) => Err(unread(index, &answer)),
+    }
+}
+
+fn has_failed_shard(answer: &Json) -> bool {
+    answer["_shards"]["failed"].as_u64().is_some_and(|count| count > 0)
+}
+
 struct Scroll {
     client: Client,
     index: String,
@@ -93,14 +108,6 @@ impl Scroll {
             let body = json!({"scroll": KEEP_ALIVE, "scroll_id": id});
             return client.post(&["_search", "scroll"], "", body.to_string().into()).await;
         }
-        // A user who may write and read need not be allowed to refresh.
-        if client
-            .post::<IgnoredAny>(&[index, "_refresh"], "ignore_unavailable=true", Vec::new())
-            .await
-            .is_err()
-        {
-            client.clock.sleep(REFRESH_WAIT).await;
-        }
         let query = format!("scroll={KEEP_ALIVE}&ignore_unavailable=true&allow_partial_search_results=false");
         let body = json!({"size": PAGE_DOCUMENTS, "sort": ["_doc"], "_source": names});
         client.post(&[index, "_search"], &query, body.to_string().into()).await
@@ -112,8 +119,11 @@ impl KeyPages for Scroll {
     const BAD_RECORD: &'static str = crate::writer::BAD_RECORD;
 
     async fn next_page(&mut self) -> Result<Option<Page>> {
+        if self.id.is_none() {
+            refresh(&self.client, &self.index).await?;
+        }
         let mut answer = self.ask().await.map_err(|answer| unread(&self.index, &answer))?;
-        if answer["_shards"]["failed"].as_u64().is_some_and(|count| count > 0) {
+        if has_failed_shard(&answer) {
             let message = format!("the keys of the index {} cannot be read: a shard has failed", self.index);
             return Err(OperatorError::external(UNAVAILABLE, message));
         }
@@ -126,5 +136,24 @@ impl KeyPages for Scroll {
         let key = |hit: &Json| self.names.iter().map(|name| text(&hit["_source"][name])).collect();
         let page: Page = answer["hits"]["hits"].as_array().into_iter().flatten().map(key).collect();
         Ok(Some(page).filter(|page| !page.is_empty()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_operator_api::{SinkFactory, SourceFactory};
+
+    use super::*;
+    use crate::mock::Mock;
+    use crate::tests::{assert_says, settings};
+
+    #[tokio::test]
+    async fn user_who_may_not_refresh_is_refused_beforehand() {
+        let mock = Mock::start().await;
+        let input = weir_testkit::schema("id STRING");
+        let target = crate::ElasticsearchSink.keyed_target(&settings(&mock.url, "key=id"), &input);
+        let reading = target.expect("it is keyed").reading.expect("it can be read").settings;
+        let checked = ElasticsearchKeys.check_input(&"keys".into(), &reading).await;
+        assert_says(checked.unwrap_err(), "the privilege 'maintenance'");
     }
 }

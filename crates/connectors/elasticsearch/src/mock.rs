@@ -108,6 +108,8 @@ impl State {
                 None => error((404, "index_not_found_exception")),
             },
             ["", "t", "_mapping"] => json!({"t": {"mappings": {"properties": {"n": {"type": "long"}}}}}),
+            ["", _, "_search"] => json!({}),
+            ["", _, "_refresh"] => error((403, "security_exception")),
             ["", "_mget"] => {
                 let asked: Value = serde_json::from_str(&body).unwrap();
                 let docs = asked["docs"].as_array().unwrap().iter().map(|of| {
