@@ -137,3 +137,38 @@ impl<'f> SourceRun<'f> {
         }
     }
 }
+
+/// Checks rounds over a table of numbers that has 1 to 6, while `commit` adds those up to 12. Each source
+/// comes with the last number that it reads, and the first follows the whole table. Returns the serving runs.
+pub async fn check_growing_table<'f, const N: usize>(
+    factory: &'f dyn SourceFactory,
+    sources: [(SettingsMap, usize); N],
+    mut commit: impl AsyncFnMut(&str),
+) -> [SourceRun<'f>; N] {
+    let mut new_source = SourceRun::new(factory, sources[0].0.clone());
+    let mut runs =
+        sources.map(|(settings, last)| ([(); 3].map(|()| SourceRun::new(factory, settings.clone())), last));
+    for (rows, row_count) in [("7 | 8 | 9", 2), ("10", 4), ("11 | 12", 8)] {
+        for ([served, early, late], last) in &mut runs {
+            served.batch_rows = 1;
+            served.read_until(row_count.min(*last - 1)).await;
+            for build in [early, late].into_iter().take(if row_count < 8 { 1 } else { 2 }) {
+                build.round(Some(served), None).await.expect("reads");
+                assert_eq!(build.sorted_rows(), served.sorted_rows());
+            }
+        }
+        commit(rows).await;
+    }
+    for (of_source, last) in &mut runs {
+        for run in of_source {
+            run.read_until(12).await;
+            let mut numbers =
+                Vec::from_iter(run.rows.iter().map(|row| row.parse::<usize>().expect("a number")));
+            numbers.sort_unstable();
+            assert_eq!(numbers, Vec::from_iter(1..=*last));
+        }
+    }
+    new_source.round(None, None).await.expect("reads");
+    assert_eq!(new_source.rows.len(), 12);
+    runs.map(|([served, ..], _)| served)
+}

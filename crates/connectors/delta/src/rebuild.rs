@@ -130,7 +130,7 @@ impl Replay for DeltaSource {
 
 #[cfg(test)]
 mod tests {
-    use weir_testkit::replay_contract::SourceRun;
+    use weir_testkit::replay_contract::{SourceRun, check_growing_table};
     use weir_testkit::schema;
 
     use super::*;
@@ -144,33 +144,9 @@ mod tests {
         job.commit("1 | 2 | 3").await;
         job.commit("4 | 5 | 6").await;
         let appends = following(&table).with("starting_version", 1);
-        let sources = [following(&table), appends.clone(), reading(&table, &["n BIGINT"])];
-        let mut runs =
-            sources.map(|source| [(); 3].map(|()| SourceRun::new(&factory, source.settings.clone())));
-        for (rows, row_count) in [("7 | 8 | 9", 2), ("10", 4), ("11 | 12", 8)] {
-            for [served, early, late] in &mut runs {
-                served.batch_rows = 1;
-                served
-                    .read_until(row_count.min(if served.settings.contains_key("mode") { 8 } else { 5 }))
-                    .await;
-                for build in [early, late].into_iter().take(if row_count < 8 { 1 } else { 2 }) {
-                    build.round(Some(served), None).await.expect("reads");
-                    assert_eq!(build.sorted_rows(), served.sorted_rows());
-                }
-            }
-            job.commit(rows).await;
-        }
-        for run in runs.iter_mut().flatten() {
-            run.read_until(12).await;
-            let last = if run.settings.contains_key("mode") { 12 } else { 6 };
-            let mut numbers =
-                Vec::from_iter(run.rows.iter().map(|row| row.parse::<u32>().expect("a number")));
-            numbers.sort_unstable();
-            assert_eq!(numbers, Vec::from_iter(1..=last));
-        }
-        let mut new_source = SourceRun::new(&factory, following(&table).settings);
-        new_source.round(None, None).await.expect("reads");
-        assert_eq!(new_source.rows.len(), 12);
+        let sources = [(following(&table), 12), (appends.clone(), 12), (reading(&table, &["n BIGINT"]), 6)];
+        let sources = sources.map(|(source, last)| (source.settings.clone(), last));
+        check_growing_table(&factory, sources, async |rows| _ = job.commit(rows).await).await;
 
         let mut early = SourceRun::new(&factory, appends.settings);
         early.read_until(1).await;

@@ -124,7 +124,7 @@ impl Replay for IcebergSource {
 
 #[cfg(test)]
 mod tests {
-    use weir_testkit::replay_contract::SourceRun;
+    use weir_testkit::replay_contract::{SourceRun, check_growing_table};
     use weir_testkit::schema;
 
     use super::*;
@@ -140,33 +140,12 @@ mod tests {
         job.commit("4 | 5 | 6").await;
         let batch = table.with("schema", list("n BIGINT"));
         let follower = |strategy: &str| batch.with("streaming", true).with("starting_strategy", strategy);
-        let sources = [follower(TABLE_SCAN), follower("INCREMENTAL_FROM_EARLIEST_SNAPSHOT"), batch.clone()];
-        let mut runs =
-            sources.map(|source| [(); 3].map(|()| SourceRun::new(&factory, source.settings.clone())));
-        let last = |run: &SourceRun<'_>| if run.settings.contains_key("streaming") { 12 } else { 6 };
-        for (rows, row_count) in [("7 | 8 | 9", 2), ("10", 4), ("11 | 12", 8)] {
-            for [served, early, late] in &mut runs {
-                served.batch_rows = 1;
-                served.read_until(row_count.min(last(served) - 1)).await;
-                for build in [early, late].into_iter().take(if row_count < 8 { 1 } else { 2 }) {
-                    build.round(Some(served), None).await.expect("reads");
-                    assert_eq!(build.sorted_rows(), served.sorted_rows());
-                }
-            }
-            job.commit(rows).await;
-        }
-        for run in runs.iter_mut().flatten() {
-            run.read_until(12).await;
-            let mut numbers =
-                Vec::from_iter(run.rows.iter().map(|row| row.parse::<usize>().expect("a number")));
-            numbers.sort_unstable();
-            assert_eq!(numbers, Vec::from_iter(1..=last(run)));
-        }
-        let mut new_source = SourceRun::new(&factory, follower(TABLE_SCAN).settings);
-        new_source.round(None, None).await.expect("reads");
-        assert_eq!(new_source.rows.len(), 12);
+        let appends = follower("INCREMENTAL_FROM_EARLIEST_SNAPSHOT");
+        let sources = [(follower(TABLE_SCAN), 12), (appends, 12), (batch.clone(), 6)];
+        let sources = sources.map(|(source, last)| (source.settings.clone(), last));
+        let mut runs = check_growing_table(&factory, sources, async |rows| _ = job.commit(rows).await).await;
 
-        let [[whole, ..], [appends, ..], _] = &mut runs;
+        let [whole, appends, _] = &mut runs;
         job.commit("13").await;
         appends.read_until(13).await;
         whole.read_until(13).await;
