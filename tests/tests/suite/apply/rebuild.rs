@@ -10,23 +10,24 @@ use weir_tests::eventually;
 
 use super::{Site, broker, refuses, says, values};
 
-const ORDERS: &str = "SET 'execution.checkpointing.interval' = '300 ms';
+pub(super) const ORDERS: &str = "SET 'execution.checkpointing.interval' = '300 ms';
 CREATE TABLE orders (id INT, shop INT, amount INT, at AS TO_TIMESTAMP_LTZ(id * 1000, 3),
   WATERMARK FOR at AS at) WITH ('connector' = 'kafka', 'topic' = 'in', 'format' = 'csv',
   'properties.bootstrap.servers' = 'BROKERS', 'scan.startup.mode' = 'earliest-offset');
 ";
-const TOTALS: &str = "CREATE TABLE totals (k INT PRIMARY KEY NOT ENFORCED, COLUMNS)
+pub(super) const TOTALS: &str = "CREATE TABLE totals (k INT PRIMARY KEY NOT ENFORCED, COLUMNS)
   WITH ('connector' = 'upsert-kafka', 'topic' = 'totals', 'properties.bootstrap.servers' = 'BROKERS',
   'key.format' = 'json', 'value.format' = 'json');
 ";
-const WINDOWS: &str = "CREATE TABLE windows (last INT, total INT)
+pub(super) const WINDOWS: &str = "CREATE TABLE windows (last INT, total INT)
   WITH ('connector' = 'kafka', 'topic' = 'out', 'properties.bootstrap.servers' = 'BROKERS', 'format' = 'csv',
   'sink.delivery-guarantee' = 'exactly-once');
 INSERT INTO windows SELECT MAX(id), SUM(1)
   FROM TABLE(TUMBLE(TABLE orders, DESCRIPTOR(at), INTERVAL '10' SECOND))
   GROUP BY window_start, window_end;
 ";
-const SUMS: &str = "INSERT INTO totals SELECT shop, SUM(amount) FROM orders WHERE amount >= 0 GROUP BY shop;";
+pub(super) const SUMS: &str =
+    "INSERT INTO totals SELECT shop, SUM(amount) FROM orders WHERE amount >= 0 GROUP BY shop;";
 
 const KEYS: [&str; 3] = ["shop", "MOD(shop, 3)", "MOD(id, 4)"];
 const FILTERS: [&str; 3] = ["amount >= 0", "amount > 30", "shop <> 2"];
@@ -35,21 +36,21 @@ const TYPES: [&str; 2] = ["amount INT", "amount BIGINT"];
 const AGGREGATES: [&str; 5] =
     ["COUNT(*)", "SUM(amount)", "MAX(amount)", "SUM(amount * id)", "COUNT(DISTINCT amount)"];
 
-fn site(broker: &KafkaBroker, text: &str) -> Site {
+pub(super) fn site(broker: &KafkaBroker, text: &str) -> Site {
     Site::new("orders.sql", &text.replace("BROKERS", &broker.address().to_string()))
 }
 
-fn amount(id: usize) -> usize {
+pub(super) fn amount(id: usize) -> usize {
     id * 37 % 101
 }
 
-fn produce(broker: &KafkaBroker, ids: Range<usize>) {
+pub(super) fn produce(broker: &KafkaBroker, ids: Range<usize>) {
     let rows = Vec::from_iter(ids.map(|id| format!("{id},{},{}", id % 5, amount(id))));
     broker.produce("in", &Vec::from_iter(rows.iter().map(|row| (0, "", Some(row.as_str())))));
 }
 
 /// These columns of the last row of each key in a topic of upserts.
-fn table(broker: &KafkaBroker, topic: &str, columns: &[String]) -> BTreeMap<String, Vec<Json>> {
+pub(super) fn table(broker: &KafkaBroker, topic: &str, columns: &[String]) -> BTreeMap<String, Vec<Json>> {
     let last = BTreeMap::from_iter(broker.committed(topic, 1).into_values().flatten());
     let parsed =
         last.into_iter().filter_map(|(key, row)| Some((key, serde_json::from_str::<Json>(&row).ok()?)));
@@ -57,7 +58,7 @@ fn table(broker: &KafkaBroker, topic: &str, columns: &[String]) -> BTreeMap<Stri
 }
 
 /// Waits until each shop has the sum of what `value` gives for its orders, and no other has a row.
-fn has_sums(broker: &KafkaBroker, ids: Range<usize>, value: impl Fn(usize) -> Option<usize>) {
+pub(super) fn has_sums(broker: &KafkaBroker, ids: Range<usize>, value: impl Fn(usize) -> Option<usize>) {
     let mut sums = BTreeMap::<_, usize>::new();
     for (id, value) in ids.filter_map(|id| Some((id, value(id)?))) {
         *sums.entry(format!("{{\"k\":{}}}", id % 5)).or_default() += value;
