@@ -71,7 +71,8 @@ fn apply_large(cluster: &Cluster, settings: &[&str]) -> String {
     // Random values do not compress, so the files fill objects of their own.
     let job = large_state::job(GROUPS).replace("dateTime]", "dateTime, extra]");
     let file = job_file(cluster, &job.replace("AS n\"]", "AS n\", \"max(extra) AS extra\"]"));
-    let mut arguments = vec!["apply", "-f", &file, "--name", "large"];
+    // A kept cut would hold the manifest of the run before.
+    let mut arguments = vec!["apply", "-f", &file, "--name", "large", "--keep-cut", "0 s"];
     for setting in ["keys=100000", "events=5000000"].iter().chain(settings) {
         arguments.extend(["-D", *setting]);
     }
