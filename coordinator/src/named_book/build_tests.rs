@@ -100,9 +100,8 @@ impl Site {
                         checkpoint: Checkpoints { paths, ..Checkpoints::default() },
                         replaces: self.book().state.path.clone(),
                         operators: vec!["sink".to_owned()],
-                        keep_rows: Vec::new(),
-                        lacks_history: false,
                         now_unix_ms: self.job.now,
+                        ..Graft::default()
                     })
                 }
                 BuildStep::StartReconciling => {
@@ -268,6 +267,40 @@ fn cut_is_kept_for_its_time_and_while_a_rewind_needs_it() {
     job.book.on_build(job.book.builds[0].key, BuildEvent::Released(None));
     job.book.on(Event::CutsExpire(DAY));
     assert_eq!((job.book.obsolete[0].paths.as_slice(), job.book.cut_of(1)), (&["2".to_owned()][..], None));
+}
+
+#[test]
+fn cuts_lack_dropped_state_until_a_rebuild() {
+    let ways: [fn(&mut Revision); 2] =
+        [|revision| revision.is_fresh = true, |revision| revision.discard = vec!["sums".to_owned()]];
+    for drop_state in ways {
+        let mut site = Site::running();
+        let mut dropping = kept_for_a_day("b", None, 0);
+        drop_state(&mut dropping.revision);
+        site.job.order(dropping);
+        site.job.settle().checkpoint().settle();
+        site.rebuild("c");
+        site.settle().end_helper(Ending::Finished).settle().job.checkpoint().settle();
+        site.job.order(kept_for_a_day("d", None, 0));
+        site.job.settle().checkpoint().settle();
+        let lacks = |revision| site.book().cut_of(revision).unwrap().has_dropped_state;
+        assert_eq!([1, 2, 3].map(lacks), [false, true, false]);
+    }
+}
+
+#[test]
+fn reread_that_is_cancelled_after_its_cut_does_not_count_as_done() {
+    let mut site = Site::running();
+    let order = BuildOrder { kind: BuildKind::Reread.into(), source: SOURCE.into(), ..BuildOrder::default() };
+    site.job.book.reread(order.clone(), 5).unwrap();
+    while site.book().run.is_some() {
+        assert!(site.build_step() || site.run_step());
+    }
+    site.job.book.cancel_build().unwrap();
+    site.settle().job.checkpoint().settle();
+    assert_eq!((site.job.starts.len(), site.book().rebuilt_by_order_at_unix_ms), (2, 0));
+    site.job.book.reread(order, 7).unwrap();
+    assert_eq!(site.settle().book().shown(v1::TokenRole::Viewer).rebuilt_by_order_at_unix_ms, 7);
 }
 
 proptest! {

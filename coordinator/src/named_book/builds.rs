@@ -75,6 +75,10 @@ pub(crate) struct Graft {
     /// The operators whose keyed sinks are to be corrected; empty if there are none.
     pub(crate) operators: Vec<String>,
     pub(crate) keep_rows: Vec<String>,
+    /// What it adds to [`Book::spared_places`].
+    pub(crate) spared_places: Vec<String>,
+    /// The corrected sinks whose committed output it drops, although that may be on its way.
+    pub(crate) unpublished_sinks: Vec<String>,
     /// Whether the build may have left out records that the job had read.
     pub(crate) lacks_history: bool,
     pub(crate) now_unix_ms: i64,
@@ -231,6 +235,7 @@ impl Book {
     pub(super) fn remember_kept_rows(&mut self, named: &[String]) {
         if !named.is_empty() {
             self.keep_rows = named.iter().filter(|uid| !uid.is_empty()).cloned().collect();
+            self.spared_places.clear();
         }
     }
 
@@ -438,11 +443,17 @@ impl Book {
             // The manifest goes with the run in whose directory it lies.
             return;
         }
+        let unfenced =
+            self.reconciliation().into_iter().flat_map(|pending| pending.unpublished_sinks.clone());
+        let unpublished_sinks = unfenced.chain(graft.unpublished_sinks).collect();
         self.abandon_reconciliation();
         let own = &mut self.builds[index];
+        own.unpublished_sinks = unpublished_sinks;
         own.set_stage(if graft.operators.is_empty() { Stage::Over } else { Stage::Reconciling });
         own.operators = graft.operators;
         own.order.keep_rows = graft.keep_rows;
+        self.spared_places.retain(|place| !graft.spared_places.contains(place));
+        self.spared_places.extend(graft.spared_places);
         let before = std::mem::take(&mut self.state);
         let is_new = self.status(build.revision) == RevisionStatus::Pending;
         self.edit(build.revision, |revision| {
@@ -452,6 +463,8 @@ impl Book {
                 revision.shown.set_status(RevisionStatus::Started);
             }
         });
+        // After it, the keyed sinks have no rows but those of the state.
+        let is_whole = build.order.kind() == BuildKind::Rebuild && build.order.since_unix_ms.is_none();
         let mut reread = before.reread.clone();
         reread.extend((!build.order.cures.is_empty()).then_some(build.order.source));
         self.state = State {
@@ -464,10 +477,11 @@ impl Book {
             reread,
         };
         self.keep_cut(before, graft.now_unix_ms);
-        self.lacks_history = match self.cut_at(&build.order.cut) {
-            Some(cut) => cut.lacks_history,
-            None => self.lacks_history || graft.lacks_history,
+        (self.lacks_history, self.has_dropped_state) = match self.cut_at(&build.order.cut) {
+            Some(cut) => (cut.lacks_history, cut.has_dropped_state),
+            None => (self.lacks_history || graft.lacks_history, self.has_dropped_state && !is_whole),
         };
+        self.rebuilt_by_order_at_unix_ms = build.began_at_unix_ms;
         self.target = build.revision;
         self.set_halt(Halt::No);
         self.alarm.clear();

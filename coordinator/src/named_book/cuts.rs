@@ -32,7 +32,7 @@ impl Book {
     }
 
     /// The present state has replaced `before`, at about this time.
-    /// [`Book::lacks_history`] must not have changed yet.
+    /// [`Book::lacks_history`] and [`Book::has_dropped_state`] must not have changed yet.
     pub(super) fn keep_cut(&mut self, before: State, now_unix_ms: i64) {
         let Some(checkpoints) = before.owned else { return };
         let successor = self.revision(self.state.writer).filter(|next| next.shown.number > before.writer);
@@ -49,6 +49,7 @@ impl Book {
             checkpoints,
             until_unix_ms: now_unix_ms + keep_ms,
             lacks_history: self.lacks_history,
+            has_dropped_state: self.has_dropped_state,
         });
         let offered = self.cuts.iter_mut().rev().filter(|cut| cut.writer > 0);
         offered.skip(CUTS_MAX).for_each(KeptCut::give_up);

@@ -70,6 +70,16 @@ pub(crate) struct Book {
     /// A build has left out the start of a history, and its sources no longer know of that part.
     #[prost(bool, tag = "26")]
     pub(crate) lacks_history: bool,
+    /// A user has given up state, so keyed sinks may have rows that the present state does not know.
+    #[prost(bool, tag = "27")]
+    pub(crate) has_dropped_state: bool,
+    /// When the last build that has replaced the state was ordered.
+    #[prost(int64, tag = "28")]
+    pub(crate) rebuilt_by_order_at_unix_ms: i64,
+    /// The places to which a build has first written, and which may have rows of others. No build deletes
+    /// from them until the user has said which sinks keep their rows.
+    #[prost(string, repeated, tag = "29")]
+    pub(crate) spared_places: Vec<String>,
 }
 
 /// State that a later revision has replaced, and that is not obsolete yet.
@@ -87,6 +97,9 @@ pub(crate) struct KeptCut {
     /// What [`Book::lacks_history`] was for this state.
     #[prost(bool, tag = "5")]
     pub(crate) lacks_history: bool,
+    /// The same for [`Book::has_dropped_state`].
+    #[prost(bool, tag = "6")]
+    pub(crate) has_dropped_state: bool,
 }
 
 /// The making of new state beside the run that serves.
@@ -125,6 +138,9 @@ pub(crate) struct Build {
     /// While it reconciles: the operators that it has made anew.
     #[prost(string, repeated, tag = "13")]
     pub(crate) operators: Vec<String>,
+    /// The sinks among them whose last output the run before had yet to publish.
+    #[prost(string, repeated, tag = "14")]
+    pub(crate) unpublished_sinks: Vec<String>,
 }
 
 /// What is asked of a build.

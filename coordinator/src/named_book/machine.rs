@@ -281,6 +281,7 @@ impl Book {
             revisions: self.revisions.iter().rev().map(revision).collect(),
             owner: self.owner.clone(),
             rebuild: self.shown_build(),
+            rebuilt_by_order_at_unix_ms: self.rebuilt_by_order_at_unix_ms,
         }
     }
 
@@ -430,6 +431,7 @@ impl Book {
             applied_at.max(checkpointed_at).max(before.cut_at_unix_ms).unwrap_or(0),
         );
         self.lacks_history &= !self.revision(writer).is_some_and(|new| new.is_fresh && !new.has_checkpointed);
+        self.has_dropped_state |= self.drops_state(writer, &before);
         let named = self.revision(writer).map(|of| of.restore_path.clone());
         for path in named.into_iter().chain((before.writer == 0).then_some(before.path)) {
             if !path.is_empty() && !self.restored_from.contains(&path) {
@@ -444,6 +446,14 @@ impl Book {
             self.target = writer;
             self.alarm = format!("revision {writer} has failed, and cannot be rolled back");
         }
+    }
+
+    /// Whether the first state of this revision lacks something that earlier revisions have computed.
+    fn drops_state(&self, number: u32, before: &State) -> bool {
+        let has_past = self.revisions.iter().any(|revision| revision.has_checkpointed);
+        let started_empty = before.writer == 0 && before.path.is_empty();
+        let new = self.revision(number).filter(|revision| !revision.has_checkpointed);
+        has_past && new.is_some_and(|new| new.is_fresh || !new.discard.is_empty() || started_empty)
     }
 
     fn passed(&mut self, number: u32) {

@@ -1,7 +1,8 @@
 //! Says beforehand whether a build can end in right rows, and what each sink will get.
 
 use chrono::DateTime;
-use weir_core::{JobId, Problem, Value};
+use weir_core::{JobId, Problem};
+use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
 use weir_operator_api::Registry;
 use weir_operator_api::replay::History;
@@ -14,6 +15,7 @@ use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::submit::{owner_of, plan, whole_job};
+use crate::named::sink_keys::{KeyChange, spelling, type_change};
 use crate::named::stand_ins::{KeyedSink, keyed_sinks, reconciling};
 use crate::named::succession::{Rejection, Succession, about};
 use crate::named_book::{Book, Build, BuildKind, Revision};
@@ -24,6 +26,8 @@ use crate::splits::enumerate::check_input;
 struct Findings {
     problems: Vec<Problem>,
     risks: Vec<Problem>,
+    /// An appending sink would lack changes if the job stood still during the build.
+    needs_run: bool,
 }
 
 /// Examines a revision that gets its state from a build. `None` if that would make nothing anew.
@@ -49,7 +53,9 @@ pub(crate) async fn examine_build(
         None => check_histories(book, &design, &mut findings, context).await?,
     }
     findings.problems.extend(unknown_kept_sinks(book, &design, &context.registry));
-    check_sinks(book, &design, &mut findings, context);
+    let before = Box::pin(plan(design.before.clone(), context)).await.ok().map(|job| job.plan);
+    check_sinks(book, (&design, before.as_ref()), &mut findings, context);
+    check_appending_sinks(&design, &mut findings, &context.registry);
     findings.problems.extend(unread_targets(&design, context).await?);
     let mut succession = match graft::judge(book, revision, &design, context).await {
         Ok(succession) if findings.problems.is_empty() => succession,
@@ -59,7 +65,7 @@ pub(crate) async fn examine_build(
             return Err(rejection);
         }
     };
-    check_slots(book, &design, context)?;
+    check_slots(book, &design, &findings, context)?;
     for verdict in &mut succession.judgement.verdicts {
         if let Some(remark) = remark(&design, verdict, &context.registry) {
             verdict.remarks = vec![remark];
@@ -100,7 +106,12 @@ fn remark(design: &Design, verdict: &v1::StateVerdict, registry: &Registry) -> O
     Some(remark.to_owned())
 }
 
-fn check_slots(book: &Book, design: &Design, context: &CoordinatorContext) -> Result<(), Rejection> {
+fn check_slots(
+    book: &Book,
+    design: &Design,
+    findings: &Findings,
+    context: &CoordinatorContext,
+) -> Result<(), Rejection> {
     let vertices = design.job.plan.vertices.iter();
     let built =
         vertices.filter(|vertex| design.replaced.contains(owner_of(vertex.operators[0].uid.as_str())));
@@ -112,10 +123,12 @@ fn check_slots(book: &Book, design: &Design, context: &CoordinatorContext) -> Re
         // Its controller may add workers, and asks again.
         context.cluster.want_slots(run, needed + design.job.plan.slots_needed());
     }
-    let reason = format!(
-        "beside the running revision, the build {}: start more workers, or suspend the job first",
-        failure::waiting_for(needed, room)
-    );
+    let other_way = match findings.needs_run {
+        true => ". The job has to run meanwhile, or its appending sinks would lack changes",
+        false => ", or suspend the job first",
+    };
+    let lack = failure::waiting_for(needed, room);
+    let reason = format!("beside the running revision, the build {lack}: start more workers{other_way}");
     Err(Rejection { may_pass: true, ..whole_job("parallelism.default", reason).into() })
 }
 
@@ -166,17 +179,20 @@ async fn check_histories(
             _ => {}
         }
         for sink in appending {
+            check_added_input(design, uid, sink, findings, &context.registry);
+            if source.served.is_none() {
+                continue;
+            }
+            findings.needs_run |= history.is_snapshot;
             let has_gap = history.is_snapshot && book.run.is_none();
             let gap = format!("it would lack the changes of '{uid}' between the job's stop and the snapshot");
-            if source.served.is_none() {
-                let reason = format!("it gets no rows for the records that '{uid}' has already");
-                findings.risks.push(about(&sink.uid, reason));
-            } else if has_gap && !order.cures.is_empty() {
+            if has_gap && !order.cures.is_empty() {
                 findings.problems.push(about(&sink.uid, format!("{gap}, which `weir reread` accepts")));
             } else if has_gap && design.build.accepts_gap {
                 findings.risks.push(about(&sink.uid, gap));
             } else if has_gap {
-                findings.problems.push(about(&sink.uid, format!("{gap}: resume the job first")));
+                let cure = "resume the job first, with enough workers for the build beside it";
+                findings.problems.push(about(&sink.uid, format!("{gap}: {cure}")));
             }
         }
         if !order.cures.is_empty() && !history.is_snapshot {
@@ -185,11 +201,76 @@ async fn check_histories(
         }
     }
     let built = design.built();
+    for sink in design.appending(&built, &context.registry) {
+        findings.problems.extend(unmatched_time(design, sink, &context.registry));
+    }
     for (uid, reason) in scope::unrepeatable(&built) {
         let list = if order.cures.is_empty() { &mut findings.risks } else { &mut findings.problems };
         list.push(about(uid, format!("its results may differ from the first time: {reason}")));
     }
     Ok(())
+}
+
+/// The rounds read the records of a new source, topic or path, and give an appending sink nothing for them.
+fn check_added_input(
+    design: &Design,
+    uid: &str,
+    sink: &v1::Operator,
+    findings: &mut Findings,
+    registry: &Registry,
+) {
+    let graph = &design.job.graph;
+    let Some(source) = find(graph, uid).filter(|_| scope::sources_of(graph, sink).contains(&uid)) else {
+        return;
+    };
+    let predecessor = |uid: &str| design.predecessor(find(graph, uid)?, registry);
+    let old_sink = design.served_sink(sink, registry);
+    // Input that takes the place of another may be its copy, whose rows the sink has.
+    let (added, is_addition) = match predecessor(uid) {
+        Some(old) => {
+            let [old, new] = [old, source].map(|source| data_sets(source, registry));
+            let Some(place) = new.iter().find(|place| !old.contains(place)) else { return };
+            (place.name.clone(), old.iter().all(|place| new.contains(place)))
+        }
+        None => {
+            let stays = |old: &&str| {
+                graph.operators.iter().any(|new| predecessor(&new.uid).is_some_and(|own| own.uid == *old))
+            };
+            let all_stay =
+                old_sink.is_some_and(|old| scope::sources_of(&design.before, old).iter().all(stays));
+            (uid.to_owned(), all_stay && scope::adds_rows(graph, sink, uid, |uid| predecessor(uid).is_none()))
+        }
+    };
+    let lack = format!("no rows for the records that '{added}' has already");
+    let awaited = scope::awaited_watermarks(graph, sink);
+    if awaited.iter().any(|watermark| scope::sources_of(graph, watermark).contains(&uid)) {
+        let reason = format!("its results up to the present watermark stay as they are, without '{added}'");
+        findings.risks.push(about(&sink.uid, reason));
+    } else if is_addition && old_sink.is_some() {
+        let reason = format!(
+            "it would get {lack}. Add '{added}' in a revision of its own, without --rebuild, and apply the \
+             other edits after it. Or let the sink write to a new place, and pass --fresh instead"
+        );
+        findings.problems.push(about(&sink.uid, reason));
+    } else {
+        findings.risks.push(about(&sink.uid, format!("it gets {lack}")));
+    }
+}
+
+/// Refuses an appending sink for which the build cannot hold back the same rows as the serving run.
+fn unmatched_time(design: &Design, sink: &v1::Operator, registry: &Registry) -> Option<Problem> {
+    let before = scope::awaited_watermarks(&design.before, design.served_sink(sink, registry)?);
+    let after = scope::awaited_watermarks(&design.job.graph, sink);
+    let lacks_ceiling = after.iter().any(|watermark| design.ceiling(watermark, registry).is_none());
+    let cause = match (before.is_empty(), after.is_empty()) {
+        (true, false) => "its rows wait for the watermark, unlike before, so it would get some twice",
+        (false, true) => "it would never get the rows that wait for the present revision's watermark",
+        _ if lacks_ceiling => "its rows wait for another event time, so it would get some twice or never",
+        _ => return None,
+    };
+    let cure = "Let the sink write to a new place. That gets the later rows, or all with --fresh in place of \
+                --rebuild";
+    Some(about(&sink.uid, format!("{cause}. {cure}")))
 }
 
 /// Whether what is left of a history reaches back as far as the open windows of this part of the job.
@@ -203,7 +284,8 @@ fn is_enough(design: &Design, part: &v1::JobGraph, history: &History, registry: 
 /// The keyed sinks whose rows cannot be read right now, as without the right to. The reconciling job would
 /// find that out only after the cut.
 async fn unread_targets(design: &Design, context: &CoordinatorContext) -> Result<Vec<Problem>, Vec<Problem>> {
-    let keep_rows = &design.build.order.keep_rows;
+    let keeping = design.keyed.iter().filter(|sink| design.keeps_rows(sink, &context.registry));
+    let keep_rows = &Vec::from_iter(keeping.map(|sink| sink.uid.clone()));
     let Some(graph) = reconciling(&design.built(), &design.job.plan, &context.registry, keep_rows) else {
         return Ok(Vec::new());
     };
@@ -236,36 +318,38 @@ fn unknown_kept_sinks(book: &Book, design: &Design, registry: &Registry) -> Vec<
     unknown.map(|uid| about("", format!("{when} '{uid}', but the keyed sinks are: {known}{cure}"))).collect()
 }
 
-/// The settings from which a sink spells the one text that identifies a row in its target. Its deletions
-/// reach no row that was written with others. Empty for a target that has the columns of its key.
-fn key_spelling(sink: &v1::Operator) -> Vec<Option<Value>> {
-    let mut settings = settings_of(sink);
-    let key = match settings.remove("key") {
-        Some(Value::List(columns)) => columns,
-        single => Vec::from_iter(single),
-    };
-    let is_text = settings.get("key_format").is_none_or(|format| format.as_text() == Some("text"));
-    match sink.kind.as_str() {
-        // Such a key is a bare value, without the name of its column.
-        "kafka_sink" if key.len() == 1 && is_text => vec![None],
-        "kafka_sink" => vec![Some(Value::List(key))],
-        "elasticsearch_sink" => vec![Some(Value::List(key)), settings.remove("key_delimiter")],
-        _ => Vec::new(),
-    }
-}
-
-/// Whether the serving run writes to the place of this sink under other keys.
-fn has_other_keys(design: &Design, sink: &KeyedSink, registry: &Registry) -> bool {
-    let Some(new) = find(&design.job.graph, &sink.uid) else { return false };
+/// What keeps a sink from deleting the rows that the serving run has written to its place. `before` is the
+/// plan of that run, if it can still be planned.
+fn key_change(
+    design: &Design,
+    before: Option<&JobPlan>,
+    sink: &KeyedSink,
+    registry: &Registry,
+) -> Option<KeyChange> {
+    let new = find(&design.job.graph, &sink.uid)?;
     let places = data_sets(new, registry);
     let is_same_place = |old: &&v1::Operator| old.kind == new.kind && data_sets(old, registry) == places;
-    design.before.operators.iter().filter(is_same_place).any(|old| key_spelling(old) != key_spelling(new))
+    design.before.operators.iter().filter(is_same_place).find_map(|old| {
+        if spelling(&old.kind, &settings_of(old)) != spelling(&new.kind, &settings_of(new)) {
+            return Some(KeyChange::Respelled);
+        }
+        let [old, new] = [(before?, old), (&design.job.plan, new)].map(|(plan, sink)| {
+            plan.operators_in(PlannedRole::Sink).find(|planned| planned.uid.as_str() == sink.uid)
+        });
+        type_change(old?, new?, registry)
+    })
 }
 
-fn check_sinks(book: &Book, design: &Design, findings: &mut Findings, context: &CoordinatorContext) {
+fn check_sinks(
+    book: &Book,
+    (design, before): (&Design, Option<&JobPlan>),
+    findings: &mut Findings,
+    context: &CoordinatorContext,
+) {
     let (order, registry) = (&design.build.order, &context.registry);
     for sink in &design.keyed {
         let uid = &sink.uid;
+        let key_change = key_change(design, before, sink, registry);
         let reason = if design.keeps_rows(sink, registry) {
             if order.cures.is_empty() {
                 continue;
@@ -282,7 +366,12 @@ fn check_sinks(book: &Book, design: &Design, findings: &mut Findings, context: &
                 "the cut lacks the records that a rebuild with --since has left out, so their rows would be \
                  deleted: pass --keep-rows {uid}"
             )
-        } else if has_other_keys(design, sink, registry) {
+        } else if book.cut_at(&order.cut).is_some_and(|cut| cut.has_dropped_state) {
+            format!(
+                "the cut lacks the state that an earlier revision has dropped with --fresh or --discard, so \
+                 the rows from before that would be deleted: pass --keep-rows {uid}"
+            )
+        } else if key_change == Some(KeyChange::Respelled) {
             format!(
                 "its key has changed, so its rows under the old key cannot be deleted. Let the sink write to \
                  a new place, or leave those rows with --keep-rows {uid}"
@@ -294,11 +383,28 @@ fn check_sinks(book: &Book, design: &Design, findings: &mut Findings, context: &
             )
         } else if let Some(other) = other_writer(design, sink, context) {
             format!("{other} writes there too, and its rows would be deleted: pass --keep-rows {uid}")
+        } else if !order.keep_rows.is_empty() {
+            // The user has said which sinks keep their rows, and this is none of them.
+            continue;
+        } else if let Some(KeyChange::Narrowed(change)) = key_change {
+            format!(
+                "{change}, so a row whose key does not fit could not be deleted. Delete such rows, if there \
+                 are any, and go on with --keep-rows ''; or let the sink write to a new place"
+            )
+        } else if design.places(sink, registry).iter().any(|place| book.spared_places.contains(place)) {
+            format!(
+                "the rebuild that first wrote there has left the rows that it found. Pass --keep-rows {uid} \
+                 to keep them, or --keep-rows '' to delete all that the query does not give"
+            )
         } else {
             continue;
         };
         findings.problems.push(about(uid, reason));
     }
+}
+
+fn check_appending_sinks(design: &Design, findings: &mut Findings, registry: &Registry) {
+    let order = &design.build.order;
     let built = design.built();
     for sink in design.appending(&built, registry) {
         let planned = design.job.plan.vertices.iter().flat_map(|vertex| &vertex.operators);

@@ -139,26 +139,35 @@ impl<'d> Replayed<'d> {
         }
     }
 
-    /// Waits for an answer of its system, as long as for a listing of splits.
+    /// Waits for an answer of its system.
     pub(super) async fn ask<T>(
         &self,
         call: impl Future<Output = Result<T, OperatorError>>,
         context: &CoordinatorContext,
     ) -> Result<T, Rejection> {
-        let (reason, may_pass) = tokio::select! {
-            biased;
-            answer = call => match answer {
-                Ok(answer) => return Ok(answer),
-                Err(error) => {
-                    (format!("{} [{}]", report(&error), error.code), error.retry != RetryHint::GiveUp)
-                }
-            },
-            () = context.clock.sleep(context.listing().timeout) => {
-                ("its system does not answer".to_owned(), true)
-            }
-        };
-        Err(Rejection { may_pass, ..vec![about(self.uid.as_str(), reason)].into() })
+        ask(self.uid.as_str(), call, context).await
     }
+}
+
+/// Waits for an answer of a connector's system, as long as for a listing of splits.
+pub(super) async fn ask<T>(
+    uid: &str,
+    call: impl Future<Output = Result<T, OperatorError>>,
+    context: &CoordinatorContext,
+) -> Result<T, Rejection> {
+    let (reason, may_pass) = tokio::select! {
+        biased;
+        answer = call => match answer {
+            Ok(answer) => return Ok(answer),
+            Err(error) => {
+                (format!("{} [{}]", report(&error), error.code), error.retry != RetryHint::GiveUp)
+            }
+        },
+        () = context.clock.sleep(context.listing().timeout) => {
+            ("its system does not answer".to_owned(), true)
+        }
+    };
+    Err(Rejection { may_pass, ..vec![about(uid, reason)].into() })
 }
 
 /// What a connector reads or writes.
@@ -337,6 +346,31 @@ impl Design {
         scope::horizon(part).filter(|_| self.keyed.iter().all(|sink| find(part, &sink.uid).is_none()))
     }
 
+    /// The sink of the serving run that writes to the place of this one.
+    pub(super) fn served_sink(&self, new: &v1::Operator, registry: &Registry) -> Option<&v1::Operator> {
+        let places = data_sets(new, registry);
+        let is_same_place = |old: &&v1::Operator| old.kind == new.kind && data_sets(old, registry) == places;
+        self.before.operators.iter().filter(is_same_place).max_by_key(|old| old.uid == new.uid)
+    }
+
+    /// The ceiling for the time of a new source: how far the appending sinks that wait for it have had their
+    /// results. Below that, old windows would stay open and reach them again. Above it, they would miss some.
+    fn ceiling_of_sinks(&self, watermark: &v1::Operator, registry: &Registry) -> Option<EventTime> {
+        let graph = &self.job.graph;
+        let waits = |sink: &&v1::Operator| {
+            scope::awaited_watermarks(graph, sink).iter().any(|awaited| awaited.uid == watermark.uid)
+        };
+        let reached_by = |sink: &v1::Operator| {
+            let awaited = scope::awaited_watermarks(&self.before, self.served_sink(sink, registry)?);
+            let reached = |old: &&v1::Operator| {
+                scope::effective_watermark(&self.before, &self.served.manifest, &old.uid)
+            };
+            // The end of the old input says nothing about the time of the new one.
+            awaited.iter().map(reached).min().filter(|reached| *reached < EventTime::MAX)
+        };
+        self.appending(graph, registry).into_iter().filter(waits).filter_map(reached_by).max()
+    }
+
     /// Where this `watermark` stops in a round; `None` if the serving run has none for that time. So the
     /// build fires exactly the windows whose results the appending sinks have had.
     pub(super) fn ceiling(&self, watermark: &v1::Operator, registry: &Registry) -> Option<EventTime> {
@@ -344,13 +378,18 @@ impl Design {
         let sources = scope::sources_of(&self.job.graph, watermark).into_iter();
         let sources = sources.filter_map(|uid| self.predecessor(find(&self.job.graph, uid)?, registry));
         let sources = Vec::from_iter(sources.map(|old| old.uid.as_str()));
-        let candidates = self.before.operators.iter().filter_map(|old| {
+        let of_same_rows = Vec::from_iter(self.before.operators.iter().filter_map(|old| {
             let strategy = scope::strategy_of(old)?;
-            let has_same_time = (&strategy.column, &strategy.time) == (&own.column, &own.time);
             let has_same_rows = scope::sources_of(&self.before, old).iter().any(|uid| sources.contains(uid));
-            (has_same_time && has_same_rows).then_some((old, strategy))
-        });
-        let (old, strategy) = candidates.max_by_key(|(old, _)| old.uid == watermark.uid)?;
+            has_same_rows.then_some((old, strategy))
+        }));
+        if of_same_rows.is_empty() {
+            return self.ceiling_of_sinks(watermark, registry);
+        }
+        let of_same_time = of_same_rows
+            .into_iter()
+            .filter(|(_, strategy)| (&strategy.column, &strategy.time) == (&own.column, &own.time));
+        let (old, strategy) = of_same_time.max_by_key(|(old, _)| old.uid == watermark.uid)?;
         let reached = scope::effective_watermark(&self.before, &self.served.manifest, &old.uid);
         // Where no result can come twice, a longer wait for rows holds from the start.
         let longer_wait = match self.appending(&self.around(&watermark.uid), registry).is_empty() {
@@ -366,17 +405,27 @@ impl Design {
 
     /// Whether a keyed sink keeps the rows that the build lacks.
     pub(super) fn keeps_rows(&self, sink: &KeyedSink, registry: &Registry) -> bool {
-        let order = &self.build.order;
-        // The job has written nothing to a new place, so whatever is there belongs to others.
-        let is_new_place = find(&self.job.graph, &sink.uid).is_some_and(|new| {
-            let places = data_sets(new, registry);
-            !self
-                .before
-                .operators
-                .iter()
-                .any(|old| old.kind == new.kind && data_sets(old, registry) == places)
-        });
-        self.keep_rows.contains(&sink.uid) || order.since_unix_ms.is_some() || is_new_place
+        self.keep_rows.contains(&sink.uid)
+            || self.build.order.since_unix_ms.is_some()
+            || self.has_new_place(sink, registry)
+    }
+
+    /// The job has written nothing to a new place, so whatever is there belongs to others.
+    fn has_new_place(&self, sink: &KeyedSink, registry: &Registry) -> bool {
+        find(&self.job.graph, &sink.uid).is_some_and(|new| self.served_sink(new, registry).is_none())
+    }
+
+    /// The places of a keyed sink, as the book names them.
+    pub(super) fn places(&self, sink: &KeyedSink, registry: &Registry) -> Vec<String> {
+        let places = find(&self.job.graph, &sink.uid).into_iter().flat_map(|sink| data_sets(sink, registry));
+        places.map(|place| format!("{}/{}", place.namespace, place.name)).collect()
+    }
+
+    /// The new places whose rows this build leaves, although its user has not said whether later ones should.
+    pub(super) fn spared_places(&self, registry: &Registry) -> Vec<String> {
+        let is_open = self.cut.is_none() && self.build.order.keep_rows.is_empty();
+        let sinks = self.keyed.iter().filter(|sink| is_open && self.has_new_place(sink, registry));
+        sinks.flat_map(|sink| self.places(sink, registry)).collect()
     }
 
     /// Whether the reconciling job writes all rows of this sink, so that its own state is outdated.

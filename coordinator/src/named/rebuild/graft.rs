@@ -2,22 +2,28 @@
 //!
 //! The manifest has the job and incarnation of the cut, because the sinks recognise their output by those.
 
+use std::sync::Arc;
+
 use prost::Message;
 use weir_checkpoint::store::write_manifest;
 use weir_checkpoint::{CheckpointError, Manifest, OperatorState, layout};
 use weir_core::error::report;
 use weir_core::{CheckpointId, RetryHint};
-use weir_operator_api::Registry;
+use weir_graph::JobPlan;
+use weir_graph::plan::PlannedRole;
+use weir_operator_api::promotion::{PrimarySink, RETIRED, Step};
 use weir_operator_api::replay::ReplayRequest;
+use weir_operator_api::{CommitContext, MemoryBudget, Registry};
 
-use super::design::{Design, Stored};
+use super::design::{Design, Stored, ask};
 use super::scope::find;
+use crate::checkpoint::complete::committables;
 use crate::job::master::CoordinatorContext;
 use crate::job::submit::{adapted, owner_of};
 use crate::meta::Origin;
 use crate::named::stand_ins::is_stand_in;
 use crate::named::succession::{Rejection, Succession, take_over};
-use crate::named_book::{Book, Checkpoints, Graft, Revision};
+use crate::named_book::{Book, Build, Checkpoints, Graft, Revision};
 
 fn is_sink(state: &OperatorState, registry: &Registry) -> bool {
     registry.sink(&state.kind).is_some()
@@ -77,7 +83,8 @@ pub(super) async fn judge(
     if loses_rows {
         let cure = match design.cut {
             Some(_) => "roll back with --rebuild in place of --rewind",
-            None => "resume the job first, or start it anew with --fresh",
+            // Behind a backlog, a cut may time out and fall back on an unaligned checkpoint.
+            None => "let the job run until it has caught up, with `weir resume` if it has stopped",
         };
         return Err(Rejection::of(format!(
             "the checkpoint that it goes on from has rows in flight, which its sinks would lack: {cure}"
@@ -131,6 +138,48 @@ async fn lacks_history(design: &Design, context: &CoordinatorContext) -> Result<
     Ok(false)
 }
 
+/// The corrected sinks to whose targets a publisher of the cut's run may still write.
+fn unpublished_sinks(book: &Book, design: &Design, registry: &Registry) -> Vec<String> {
+    let has_same_target = |uid: &String| {
+        find(&design.job.graph, uid).is_some_and(|sink| design.served_sink(sink, registry).is_some())
+    };
+    let with_output = committables(&design.served.manifest).into_keys().map(|sink| sink.0);
+    with_output
+        .filter(|uid| !book.state.is_published && design.corrects(uid) && has_same_target(uid))
+        .collect()
+}
+
+/// Shuts the publishers of the cut's run out of the sinks whose unpublished output the graft has dropped. One
+/// on a worker that was given up could else overwrite the corrections. No run fences them, since none goes on
+/// with that output.
+pub(super) async fn fence_dropped_output(
+    build: &Build,
+    grafted: &Manifest,
+    plan: &JobPlan,
+    context: &CoordinatorContext,
+) -> Result<(), Rejection> {
+    for sink in
+        plan.operators_in(PlannedRole::Sink).filter(|sink| build.unpublished_sinks.contains(&sink.uid.0))
+    {
+        let Some(factory) = context.registry.sink(&sink.kind) else { continue };
+        let commits = CommitContext {
+            job: grafted.job,
+            sink: sink.uid.clone(),
+            settings: sink.settings.clone(),
+            incarnation: grafted.incarnation,
+            token: RETIRED,
+            slot: None,
+            published: CheckpointId(0),
+            control: Default::default(),
+            memory: MemoryBudget::unlimited(),
+            clock: Arc::clone(&context.clock),
+        };
+        ask(sink.uid.as_str(), factory.retire(&PrimarySink::new(commits, None), Step::Fence), context)
+            .await?;
+    }
+    Ok(())
+}
+
 /// Writes the manifest. `built` is the last checkpoint of the last round, if there was one.
 pub(super) async fn write(
     book: &Book,
@@ -177,8 +226,10 @@ pub(super) async fn write(
         checkpoint: Checkpoints { paths, store_keys: design.job.plan.options.checkpoints.store.clone() },
         replaces: book.state.path.clone(),
         lacks_history,
+        unpublished_sinks: unpublished_sinks(book, design, &context.registry),
         operators: operators.filter(|_| has_corrections).cloned().collect(),
         keep_rows: design.keyed.iter().filter(keeps_rows).map(|sink| sink.uid.clone()).collect(),
+        spared_places: design.spared_places(&context.registry),
         now_unix_ms: context.clock.wall_unix_us() / 1000,
     })
 }

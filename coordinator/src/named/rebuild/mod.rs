@@ -290,6 +290,7 @@ impl Builder<'_> {
         let graph = with_inherited_parallelism(book, &revision, graph, self.context);
         let grafted = Stored::read(&book.state.path, &store_keys(&graph)?, self.context).await?;
         let job = grafted.settled(book, graph, self.context).await?;
+        graft::fence_dropped_output(build, &grafted.manifest, &job.plan, self.context).await?;
         let built = self.built(build).await?.ok_or_else(|| Rejection::of("no round has run".to_owned()))?;
         let reconciler = rounds::reconciler(build, &job, built, self.context).await?;
         self.submit(book, build, reconciler, String::new()).await

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{Manifest, SubtaskState};
 use weir_core::{EventTime, Value};
-use weir_graph::correction::allowed_lateness;
-use weir_graph::descriptor::WatermarkStrategy;
+use weir_graph::OperatorKind as Kind;
+use weir_graph::descriptor::{JoinType, WatermarkStrategy};
 use weir_graph::join::JoinTiming;
+use weir_graph::state_change::state_span;
 use weir_graph::time::TimeOperator;
-use weir_graph::{OperatorKind as Kind, WindowSpec};
 use weir_proto::{convert, v1};
 
 use crate::job::submit::owner_of;
@@ -50,34 +50,10 @@ pub(super) fn restricted(graph: &v1::JobGraph, uids: &Uids) -> v1::JobGraph {
     graph
 }
 
-fn window_span(window: WindowSpec) -> Option<i64> {
-    match window {
-        WindowSpec::Tumble { size, .. }
-        | WindowSpec::Hop { size, .. }
-        | WindowSpec::Cumulate { size, .. } => Some(size),
-        WindowSpec::Same => Some(0),
-        WindowSpec::Session { .. } => None,
-    }
-}
-
 /// How far before the watermark the rows in an operator's state can lie, in microseconds; `None` if that has
 /// no bound.
 fn span(operator: &v1::Operator) -> Option<i64> {
-    let lateness = allowed_lateness(&settings_of(operator));
-    match kind_of(operator) {
-        None | Some(Kind::Filter(_) | Kind::Project(_) | Kind::FlatMap(_) | Kind::Union) => Some(0),
-        Some(Kind::KeyBy(_) | Kind::Watermark(_) | Kind::Lookup(_) | Kind::Call(_)) => Some(0),
-        Some(Kind::Time(TimeOperator::WindowAssign(window))) => window_span(window),
-        Some(Kind::Time(_)) => Some(0),
-        Some(Kind::Window(aggregate)) => Some(window_span(aggregate.window)? + lateness),
-        Some(Kind::WindowJoin(join)) => Some(window_span(join.window)? + lateness + 1),
-        Some(Kind::WindowTopN(_)) => Some(lateness + 1),
-        Some(Kind::Join(join)) => match join.timing {
-            JoinTiming::Interval { lower, upper, .. } => Some(lower.abs().max(upper.abs()) + 1),
-            _ => None,
-        },
-        Some(_) => None,
-    }
+    kind_of(operator).map_or(Some(0), |kind| state_span(&kind, &settings_of(operator)))
 }
 
 /// The same for all operators of a graph together. It is 0 if none has state.
@@ -123,6 +99,52 @@ pub(super) fn upstream<'g>(graph: &'g v1::JobGraph, operator: &'g v1::Operator) 
 pub(super) fn sources_of<'g>(graph: &'g v1::JobGraph, operator: &'g v1::Operator) -> Vec<&'g str> {
     let sources = upstream(graph, operator).into_iter().filter(|step| step.inputs.is_empty());
     sources.map(|source| source.uid.as_str()).collect()
+}
+
+/// Whether an operator holds results back until the watermark has passed them.
+fn waits(operator: &v1::Operator) -> bool {
+    kind_of(operator).is_some_and(|kind| match kind {
+        Kind::Join(join) => match join.timing {
+            JoinTiming::Regular { .. } => false,
+            JoinTiming::Interval { .. } => !matches!(join.join_type, JoinType::Inner | JoinType::Semi),
+            JoinTiming::Temporal { is_on_arrival, .. } => !is_on_arrival,
+        },
+        Kind::FirstByKey(first) => !first.processing_time,
+        Kind::Over(over) if over.is_on_arrival => false,
+        // These need the time only to drop late rows and old state.
+        Kind::Time(_) | Kind::LastByKey(_) | Kind::GroupAggregate(_) | Kind::TopN(_) | Kind::Quality(_) => {
+            false
+        }
+        other => other.needs_event_time(),
+    })
+}
+
+/// The `watermark` operators for which the rows of a sink wait.
+pub(super) fn awaited_watermarks<'g>(
+    graph: &'g v1::JobGraph,
+    sink: &'g v1::Operator,
+) -> Vec<&'g v1::Operator> {
+    let waiting = upstream(graph, sink).into_iter().filter(|step| waits(step));
+    let before = waiting.flat_map(|step| upstream(graph, step)).filter(|step| strategy_of(step).is_some());
+    BTreeMap::from_iter(before.map(|watermark| (&watermark.uid, watermark))).into_values().collect()
+}
+
+/// Whether a new source gives a sink rows of their own. One that is joined only adds to the rows of others.
+pub(super) fn adds_rows(
+    graph: &v1::JobGraph,
+    sink: &v1::Operator,
+    source: &str,
+    is_new: impl Fn(&str) -> bool,
+) -> bool {
+    let is_added = |step: &v1::Operator| {
+        let sources = sources_of(graph, step);
+        sources.contains(&source) && sources.into_iter().all(&is_new)
+    };
+    let steps = upstream(graph, sink).into_iter();
+    let unions = steps.filter(|step| matches!(kind_of(step), Some(Kind::Union)) && !is_added(step));
+    let mut branches =
+        unions.flat_map(|union| &union.inputs).filter_map(|input| find(graph, owner_of(input)));
+    is_added(sink) || branches.any(is_added)
 }
 
 pub(super) fn strategy_of(operator: &v1::Operator) -> Option<WatermarkStrategy> {
@@ -212,6 +234,33 @@ mod tests {
     fn source_that_gives_the_times_of_changes_is_not_repeatable() {
         let job = graph(&[("a", "source", &[]), ("b", "cdc", &[]), ("c", "filter", &["b"])]);
         assert_eq!(Vec::from_iter(unrepeatable(&job).into_iter().map(|(uid, _)| uid)), ["b"]);
+    }
+
+    #[test]
+    fn only_watermarks_before_a_window_are_awaited() {
+        let job = graph(&[
+            ("first", "watermark", &["a"]),
+            ("second", "watermark", &["b"]),
+            ("minutes", "window", &["first"]),
+            ("totals", "group_aggregate", &["second"]),
+            ("out", "sink", &["minutes", "totals"]),
+        ]);
+        let awaited = awaited_watermarks(&job, find(&job, "out").unwrap());
+        assert_eq!(Vec::from_iter(awaited.iter().map(|watermark| &watermark.uid)), ["first"]);
+    }
+
+    #[test]
+    fn new_source_adds_rows_if_it_is_united_with_an_old_one() {
+        let job = graph(&[
+            ("old", "source", &[]),
+            ("united", "source", &[]),
+            ("joined", "source", &[]),
+            ("pairs", "join", &["old", "joined"]),
+            ("all", "union", &["pairs", "united"]),
+            ("out", "sink", &["all"]),
+        ]);
+        let adds = |source| adds_rows(&job, find(&job, "out").unwrap(), source, |uid| uid != "old");
+        assert_eq!(["united", "joined"].map(adds), [true, false]);
     }
 
     #[test]

@@ -144,8 +144,8 @@ pub(super) async fn follow_revision(
 ///
 /// **Errors**: it has failed, or was given up.
 fn check_reread(ordered: &v1::NamedJob, ended: &v1::NamedJob) -> anyhow::Result<()> {
-    // New state gets a new run, unless the job is suspended.
-    let has_same_state = ended.job_id == ordered.job_id && ended.state_path == ordered.state_path;
+    let began_at = ordered.rebuild.as_ref().map_or(0, |reread| reread.began_at_unix_ms);
+    let has_same_state = ended.rebuilt_by_order_at_unix_ms < began_at;
     let has_new_alarm = !ended.alarm.is_empty() && ended.alarm != ordered.alarm;
     if has_new_alarm || ended.phase() == Phase::Failed {
         bail!("{}", ended.alarm);
@@ -237,14 +237,16 @@ mod tests {
     }
 
     #[test]
-    fn reread_succeeds_only_with_a_new_run_and_no_new_alarm() {
-        let ordered = v1::NamedJob { alarm: "old".into(), ..building(0) };
-        let end = |job_id: &str, alarm: &str| {
-            let ended = v1::NamedJob { job_id: job_id.into(), alarm: alarm.into(), ..job(Phase::Running) };
+    fn reread_succeeds_only_with_new_state_and_no_new_alarm() {
+        let rebuild = Some(v1::RebuildProgress { began_at_unix_ms: 7, ..Default::default() });
+        let ordered = v1::NamedJob { alarm: "old".into(), rebuild, ..job(Phase::Building) };
+        let end = |rebuilt_by_order_at_unix_ms, alarm: &str| {
+            let (job_id, alarm) = ("next".to_owned(), alarm.to_owned());
+            let ended = v1::NamedJob { job_id, alarm, rebuilt_by_order_at_unix_ms, ..job(Phase::Running) };
             check_reread(&ordered, &ended).map_err(|error| error.to_string())
         };
-        assert_eq!((end("b", ""), end("b", "old")), (Ok(()), Ok(())));
-        assert_eq!(end("b", "no slot"), Err("no slot".into()));
-        assert_eq!(end("a", "old"), Err("the reread was cancelled, and 'orders' is running".into()));
+        assert_eq!((end(7, ""), end(7, "old")), (Ok(()), Ok(())));
+        assert_eq!(end(7, "no slot"), Err("no slot".into()));
+        assert_eq!(end(3, "old"), Err("the reread was cancelled, and 'orders' is running".into()));
     }
 }

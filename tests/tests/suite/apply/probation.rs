@@ -98,6 +98,23 @@ fn revision_that_breaks_a_constraint_is_rolled_back_unless_a_part_is_visible() {
 }
 
 #[test]
+fn rebuild_fences_the_run_whose_stuck_output_it_drops() {
+    let shop = Shop::open();
+    shop.database.psql("ALTER TABLE paid ADD PRIMARY KEY (id)");
+    let keyed = ("paid (id INT", "paid (id INT PRIMARY KEY NOT ENFORCED");
+    let at_once = ["--rebuild", "--probation", "0s", "--until-stable"];
+    says(shop.site.apply(&[keyed, NEGATIVE], &at_once), "Revision 2 runs");
+    shop.order(10..11, "rebate");
+    shop.site.until("'orders': failed");
+    let retired = format!("SELECT count(*) FROM weir_commits WHERE marker LIKE '% {}%'", u64::MAX);
+    assert_eq!(shop.database.psql(&retired), "0");
+    says(shop.site.apply(&[keyed], &at_once), "Revision 3 runs");
+    assert_ne!(shop.database.psql(&retired), "0");
+    shop.order(11..20, "plain");
+    shop.until_paid_once(20);
+}
+
+#[test]
 fn few_rejected_records_reach_the_revision_before_or_a_correction() {
     let shop = Shop::open();
     says(shop.site.apply(&[WRONG_CAST], &[]), "Revision 2 runs");

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::Value as Json;
+use tempfile::TempDir;
 use weir_core::random::{Random, SplitMix64};
-use weir_testkit::{KafkaBroker, quick_or_long};
-use weir_tests::eventually;
+use weir_testkit::{KafkaBroker, PostgresServer, quick_or_long};
+use weir_tests::{Cluster, ClusterOptions, eventually};
 
 use super::{Site, broker, refuses, says, values};
 
@@ -173,6 +174,61 @@ fn rebuild_asks_before_it_deletes_kept_rows_or_leaves_those_of_an_old_key() {
     refuses(site.apply(&renamed, &["--rebuild"]), "an earlier --keep-rows has named 'totals-kafka_sink'");
     let other_key = [("(k INT", "(shop INT")];
     refuses(site.apply(&other_key, &["--rebuild", "--keep-rows", ""]), "its key has changed");
+    let text_key = [("(k INT", "(k STRING"), ("SELECT shop", "SELECT CAST(shop AS STRING)")];
+    refuses(site.apply(&text_key, &["--rebuild", "--keep-rows", ""]), "its key has changed");
+}
+
+#[test]
+fn rebuild_asks_before_it_narrows_a_key_or_deletes_the_rows_that_a_new_place_had() {
+    let broker = broker(&["in", "totals", "shared"]);
+    let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
+    broker.produce("shared", &[(0, r#"{"k":9}"#, Some(r#"{"k":9,"total":1}"#))]);
+    produce(&broker, 0..20);
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    has_sums(&broker, 0..20, |id| Some(amount(id)));
+    let narrow = [("(k INT", "(k SMALLINT"), ("SELECT shop", "SELECT CAST(shop AS SMALLINT)")];
+    refuses(site.apply(&narrow, &["--rebuild"]), "its key 'k' was INT and is SMALLINT");
+    says(site.apply(&narrow, &["--rebuild", "--dry-run", "--keep-rows", ""]), "loses all");
+
+    let moved = [("'topic' = 'totals'", "'topic' = 'shared'")];
+    says(site.apply(&moved, &["--rebuild"]), "Revision 2 runs");
+    assert_eq!(table(&broker, "shared", &[]).len(), 6);
+    refuses(site.apply(&moved, &["--rebuild"]), "has left the rows that it found");
+    says(site.apply(&moved, &["--rebuild", "--keep-rows", ""]), "Revision 3 runs");
+    assert_eq!(table(&broker, "shared", &[]).len(), 5);
+    says(site.apply(&moved, &["--rebuild", "--dry-run"]), "loses all");
+}
+
+#[test]
+fn rebuild_keeps_the_children_of_rows_whose_keys_the_database_respells() {
+    let (broker, database) = (broker(&["in"]), PostgresServer::start());
+    database.psql(
+        "CREATE TABLE totals (k uuid PRIMARY KEY, total int);
+         CREATE TABLE notes (k uuid REFERENCES totals ON DELETE CASCADE)",
+    );
+    let totals = format!(
+        "CREATE TABLE totals (k STRING PRIMARY KEY NOT ENFORCED, total INT) WITH ('connector' = 'jdbc',
+           'url' = '{}', 'table-name' = 'totals', 'username' = 'postgres', 'password' = '${{env:PASSWORD}}');
+         INSERT INTO totals SELECT k, SUM(1) FROM (
+           SELECT 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A1' || CAST(shop AS STRING) k FROM orders WHERE shop < 5
+         ) GROUP BY k;",
+        database.url()
+    );
+    let environment = [("WEIR_JOB_SECRETS", "env:PASSWORD"), ("PASSWORD", PostgresServer::PASSWORD)];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    let cluster = Cluster::with(1, 4, ClusterOptions { environment, ..ClusterOptions::patient() });
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("orders.sql");
+    let text = [ORDERS, &totals].concat().replace("BROKERS", &broker.address().to_string());
+    let site = Site { user: cluster.user(), cluster, directory, file, text };
+    produce(&broker, 0..20);
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    eventually("all orders are counted", || database.psql("SELECT sum(total) FROM totals") == "20");
+    database.psql("INSERT INTO notes SELECT k FROM totals");
+
+    says(site.apply(&[("SUM(1)", "SUM(2)"), ("shop < 5", "shop < 3")], &["--rebuild"]), "Revision 2 runs");
+    assert_eq!(database.psql("SELECT sum(total) FROM totals"), "24");
+    assert_eq!(database.psql("SELECT count(*) FROM notes"), "3");
 }
 
 #[test]
@@ -189,6 +245,79 @@ fn rewind_does_not_delete_the_rows_that_a_partial_rebuild_has_kept() {
     says(site.run("rollback orders --rewind --to 1 --dry-run"), "loses all that the query does not give");
     says(site.run("rollback orders --rewind --keep-rows totals-kafka_sink"), "Revision 4 runs");
     has_sums(&broker, 0..5, |id| Some(amount(id)));
+}
+
+#[test]
+fn rewind_does_not_delete_the_rows_from_before_a_fresh_start() {
+    let broker = broker(&["in", "totals"]);
+    let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
+    produce(&broker, 0..3);
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    has_sums(&broker, 0..3, |id| Some(amount(id)));
+    let latest = ("earliest-offset", "latest-offset");
+    says(site.apply(&[latest], &["--fresh"]), "Revision 2 runs");
+    says(site.apply(&[latest, ("amount >= 0", "shop = 1")], &[]), "Revision 3 runs");
+    produce(&broker, 3..5);
+    refuses(site.run("rollback orders --rewind"), "the rows from before that would be deleted");
+    says(site.run("rollback orders --rewind --keep-rows totals-kafka_sink"), "Revision 4 runs");
+    has_sums(&broker, 0..5, |id| Some(amount(id)));
+}
+
+/// The table `orders` once more, as `extra` on the topic of that name.
+fn extra_orders() -> String {
+    ORDERS.replace("TABLE orders", "TABLE extra").replace("'in'", "'extra'")
+}
+
+#[test]
+fn quiet_new_source_reopens_no_window_and_another_time_needs_a_new_place() {
+    let broker = broker(&["in", "extra", "out", "later"]);
+    let view = "CREATE VIEW every AS SELECT * FROM orders;";
+    let windows = WINDOWS.replace("TABLE orders", "TABLE every");
+    let site = site(&broker, &[ORDERS, &extra_orders(), view, &windows].concat());
+    let produce_extra = |row: &str| broker.produce("extra", &[(0, "", Some(row))]);
+    produce(&broker, 0..35);
+    produce_extra("1,0,0");
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    assert_eq!(values(&broker, "out", 3).len(), 3);
+
+    let other_time = [
+        ("at AS TO_TIMESTAMP_LTZ(id", "due AS TO_TIMESTAMP_LTZ(amount"),
+        ("FOR at AS at", "FOR due AS due"),
+        ("(at)", "(due)"),
+    ];
+    refuses(site.apply(&other_time, &["--rebuild"]), "its rows wait for another event time");
+    let elsewhere = [other_time.as_slice(), &[("'out'", "'later'")]].concat();
+    says(site.apply(&elsewhere, &["--rebuild", "--dry-run"]), "follow the cut");
+
+    let united = ("FROM orders;", "FROM orders UNION ALL SELECT * FROM extra;");
+    says(site.apply(&[united], &["--rebuild"]), "Revision 2 runs");
+    produce(&broker, 35..45);
+    produce_extra("36,0,0");
+    produce_extra("44,0,0");
+    assert_eq!(values(&broker, "out", 4), ["9,10", "19,10", "29,10", "39,11"]);
+}
+
+#[test]
+fn appending_sink_gets_the_history_of_a_united_source_by_a_revision_of_its_own() {
+    let broker = broker(&["in", "extra", "out", "totals"]);
+    let copies = "CREATE TABLE ids (id INT) WITH ('connector' = 'kafka', 'topic' = 'out', 'format' = 'csv',
+        'properties.bootstrap.servers' = 'BROKERS', 'sink.delivery-guarantee' = 'exactly-once');
+        EXECUTE STATEMENT SET BEGIN INSERT INTO ids SELECT id FROM orders;";
+    let totals = TOTALS.replace("COLUMNS", "total INT");
+    let site = site(&broker, &[ORDERS, &extra_orders(), &totals, copies, SUMS, "END;"].concat());
+    produce(&broker, 0..2);
+    broker.produce("extra", &[(0, "", Some("7,0,0"))]);
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    assert_eq!(values(&broker, "out", 2), ["0", "1"]);
+
+    let united = ("id FROM orders;", "id FROM orders UNION ALL SELECT id FROM extra;");
+    let edits = [united, ("SUM(amount)", "SUM(2 * amount)")];
+    refuses(site.apply(&edits, &["--rebuild"]), "in a revision of its own, without --rebuild");
+    says(site.apply(&[united], &[]), "Revision 2 runs");
+    says(site.apply(&edits, &["--rebuild"]), "Revision 3 runs");
+    produce(&broker, 2..3);
+    has_sums(&broker, 0..3, |id| Some(2 * amount(id)));
+    assert_eq!(values(&broker, "out", 4), ["0", "1", "7", "2"]);
 }
 
 #[test]
