@@ -8,8 +8,8 @@ mod forgotten;
 mod one_way;
 mod rebuild;
 mod runs;
-mod spans;
 mod sink_keys;
+mod spans;
 mod stand_ins;
 mod succession;
 

@@ -160,8 +160,7 @@ async fn check_histories(
         let appending = design.appending(&part, &context.registry);
         let is_enough = is_enough(design, &part, &history, &context.registry);
         let is_partial = book.lacks_history && !history.is_snapshot && design.needed_span(&part).is_none();
-        let left_out =
-            is_partial.then(|| "a rebuild with --since has left its oldest records out".to_owned());
+        let left_out = is_partial.then(|| "an earlier rebuild has left its oldest records out".to_owned());
         match history.expired.clone().filter(|_| !is_enough).or(left_out) {
             Some(expired) if order.since_unix_ms.is_none() => {
                 let time = history.complete_since_unix_us.and_then(DateTime::from_timestamp_micros);

@@ -121,14 +121,15 @@ async fn built_state(
     Ok(manifest)
 }
 
-/// Whether `--since` has left anything out. With `earliest`, it has not unless records have expired.
+/// Whether the build has left records out. One that reads what is left has not, unless some have expired.
 async fn lacks_history(design: &Design, context: &CoordinatorContext) -> Result<bool, Rejection> {
-    match design.build.order.since_unix_ms {
-        None => return Ok(false),
-        Some(1..) => return Ok(true),
-        Some(_) => {}
+    if design.cut.is_some() {
+        return Ok(false);
+    } else if design.build.order.since_unix_ms.is_some_and(|since_ms| since_ms > 0) {
+        return Ok(true);
     }
-    for source in design.replayed(&context.registry)? {
+    let sources = design.replayed_in_rounds(context).await?;
+    for source in sources.iter().filter(|source| source.request().since_unix_us.is_some()) {
         let whole = ReplayRequest { since_unix_us: None, ..source.request() };
         let history = source.ask(source.replay.history(whole), context).await;
         if !history.is_ok_and(|history| history.expired.is_none()) {

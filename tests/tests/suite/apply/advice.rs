@@ -207,6 +207,18 @@ fn has_each_order_once(broker: &KafkaBroker) {
 
 #[test]
 #[ignore = "make test-long"]
+fn job_with_rows_in_flight_is_rebuilt_after_it_has_caught_up() {
+    let broker = broker(&["in", "out"]);
+    let site = failed_with_rows_in_flight(&broker);
+    refuses(site.apply(&[], &REBUILD), "which its sinks would lack: let the job run until it has caught up");
+    says(site.run("resume orders"), "Revision 1 runs");
+    values(&broker, "out", BACKLOG);
+    says(site.apply(&[], &REBUILD), "Revision 2 runs");
+    has_each_order_once(&broker);
+}
+
+#[test]
+#[ignore = "make test-long"]
 fn cut_with_rows_in_flight_gives_way_to_a_rebuild() {
     let broker = broker(&["in", "out"]);
     let site = failed_with_rows_in_flight(&broker);

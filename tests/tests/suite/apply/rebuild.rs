@@ -120,6 +120,10 @@ fn windows_are_rebuilt_although_older_records_have_expired() {
     });
     let windows = counted();
     assert_eq!(windows.iter().map(|[_, total]| total).sum::<usize>(), windows.last().unwrap()[0] + 1);
+
+    // Sessions have no bound, so they need the records that the rebuild has passed over.
+    let sessions = [("TUMBLE(", "SESSION(")];
+    refuses(site.apply(&sessions, &["--rebuild"]), "an earlier rebuild has left its oldest records out");
 }
 
 #[test]
