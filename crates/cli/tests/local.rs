@@ -2,6 +2,8 @@
 
 #[path = "local/diff.rs"]
 mod diff;
+#[path = "local/job_test.rs"]
+mod job_test;
 #[path = "local/languages.rs"]
 mod languages;
 #[path = "local/own_file.rs"]
@@ -129,4 +131,34 @@ fn directory_of_a_delta_table_gives_its_newest_rows() {
     ));
     let shown = sql(format!("SELECT * FROM '{path}'"));
     assert!(shown.contains("fresh") && !shown.contains("stale"), "{shown}");
+}
+
+#[test]
+#[cfg(feature = "schemas")]
+fn scripts_and_job_files_carry_their_proto_file() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).expect("writes");
+    write("report.proto", "syntax = 'proto3'; package fleet; message Report { string truck = 3; }");
+    write(
+        "write.sql",
+        "CREATE TABLE reports (truck STRING) WITH ('connector' = 'filesystem', 'path' = 'reports.binpb',
+           'format' = 'protobuf', 'protobuf.proto-file' = 'report.proto',
+           'protobuf.message-class-name' = 'fleet.ReportOuterClass$Report');
+         INSERT INTO reports VALUES ('T-17');",
+    );
+    write(
+        "read.yaml",
+        "name: read\noperators:
+  - {uid: in, kind: file_source, path: reports.binpb, proto_file: report.proto, schema: [truck STRING]}
+  - {uid: out, kind: file_sink, input: in, path: out.json}",
+    );
+    for arguments in [["sql", "-f", "write.sql"], ["local", "run", "read.yaml"]] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
+        let output = command.args(arguments).current_dir(&directory).stdin(Stdio::null()).output();
+        let output = output.expect("weir runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+    let read = |name: &str| std::fs::read(directory.path().join(name)).expect("it is there");
+    assert_eq!(read("reports.binpb"), b"\x06\x1a\x04T-17");
+    assert_eq!(read("out.json"), b"{\"truck\":\"T-17\"}\n");
 }

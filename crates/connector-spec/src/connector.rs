@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use weir_core::Settings;
+use weir_core::{Settings, Value};
 
 use crate::{Declared, Groups, PlainRules, SqlType, TableRules};
 
@@ -96,6 +96,9 @@ impl Kind {
     }
 }
 
+/// Replaces the settings that name files by the content of those. An error has a setting and its problem.
+pub type EmbedFiles = fn(&mut BTreeMap<String, Value>) -> Result<(), (&'static str, String)>;
+
 /// A format of records. In SQL, the names of its options begin with its own.
 #[derive(Clone, Copy, Debug)]
 pub struct Format {
@@ -113,12 +116,23 @@ pub struct Format {
     pub is_text: bool,
     /// Whether a record is a change of a table, and not a row.
     pub has_changes: bool,
+    /// What is called before a job is submitted, if the format has files that go with the job.
+    pub embed_files: Option<EmbedFiles>,
 }
 
 impl Format {
     /// A binary format of rows without settings, to be completed with `..`.
     pub const fn new(name: &'static str, word: &'static str) -> Format {
-        Format { name, word, read: &[], written: &[], options: &[], is_text: false, has_changes: false }
+        Format {
+            name,
+            word,
+            read: &[],
+            written: &[],
+            options: &[],
+            is_text: false,
+            has_changes: false,
+            embed_files: None,
+        }
     }
 }
 
@@ -180,6 +194,19 @@ impl Connectors {
             let mut kinds = connector.source.into_iter().chain(connector.sink);
             Some((connector, kinds.find(|kind| kind.name == name)?))
         })
+    }
+
+    /// Lets the formats of a source, sink or lookup table put their files into its settings. Reads files.
+    ///
+    /// **Errors**: a setting and its problem.
+    pub fn embed_files(
+        &self,
+        kind: &str,
+        settings: &mut BTreeMap<String, Value>,
+    ) -> Result<(), (&'static str, String)> {
+        let connector = self.iter().find(|connector| connector.kinds().any(|(_, own)| own.name == kind));
+        let formats = connector.into_iter().flat_map(|connector| connector.formats);
+        formats.filter_map(|format| format.embed_files).try_for_each(|embed| embed(settings))
     }
 
     /// The rules of the tables that an operator of this kind reads or writes.

@@ -20,7 +20,7 @@ pub mod time_zone;
 #[doc(hidden)]
 pub mod written_secret;
 
-pub use connector::{Connector, Connectors, DISCARDING_SINK, Format, Kind, Metadata, ROW_SOURCE};
+pub use connector::{Connector, Connectors, DISCARDING_SINK, EmbedFiles, Format, Kind, Metadata, ROW_SOURCE};
 pub use draft::{Draft, structured, text, texts, with_unit};
 pub use partition_transform::PartitionTransform;
 pub use problem::{Position, Result, SqlProblem};

@@ -50,7 +50,7 @@ pub struct OwnTable {
 }
 
 /// Translates the tables of a connector. Each [`Draft`] already has the settings that an option gives
-/// directly. All methods are pure.
+/// directly. All methods are pure, but for the [files of formats](crate::Format::embed_files).
 pub trait TableRules: Sync {
     /// Checks more than single options, when the table is declared.
     fn check(&self, _table: &SqlTable<'_>) -> Result<()> {

@@ -30,6 +30,7 @@ pub mod table;
 pub mod values;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Schema};
@@ -62,6 +63,15 @@ pub struct BadText {
     pub len: usize,
 }
 
+/// A record that is an array of JSON. Each of its items is a row, or a [`BadText`] that begins within it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DecodedArray {
+    /// Where it is in the block.
+    pub place: Range<usize>,
+    /// Where the items are in the block that became rows.
+    pub rows: Vec<Range<usize>>,
+}
+
 /// Decodes records from blocks of text into rows of one schema. Records that are no text come in frames; see
 /// [`messages::Framing`].
 #[async_trait]
@@ -85,7 +95,7 @@ pub trait Decode: Send {
 
     /// Decodes whole records of `block`, starting at `position`. Stops when `rows_max` rows are buffered, the
     /// block ends, the buffered rows are large, or [`BAD_TEXTS_MAX`] records are bad. A block ends at the end
-    /// of a record or of the input.
+    /// of a record or of the input. A record is decoded whole, even if its rows go beyond `rows_max`.
     fn decode(
         &mut self,
         block: &[u8],
@@ -93,6 +103,15 @@ pub trait Decode: Send {
         rows_max: usize,
         bad: &mut Vec<BadText>,
     ) -> Result<()>;
+
+    /// The arrays among the records of the last call of [`Decode::decode`], in their order. One that is bad
+    /// as a whole is not among them.
+    fn arrays(&self) -> &[DecodedArray] {
+        &[]
+    }
+
+    /// Makes every array a bad record, for a caller that needs one row of each record.
+    fn refuse_arrays(&mut self) {}
 
     /// Rows buffered.
     fn rows(&self) -> usize;

@@ -137,7 +137,7 @@ impl RecordPart {
 /// The format of messages that a source reads.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReadFormat {
-    /// A JSON object.
+    /// A JSON object, or an array of them.
     Json {
         /// Whether fields that the schema does not declare make a record bad.
         refuses_unknown: bool,
@@ -174,6 +174,9 @@ pub enum ReadFormat {
     /// Protocol Buffers, with the id of their schema.
     #[cfg(feature = "schemas")]
     Protobuf(RegistrySettings),
+    /// Protocol Buffers, without anything before them.
+    #[cfg(feature = "schemas")]
+    PlainProtobuf(protobuf::MessageType),
 }
 
 impl ReadFormat {
@@ -210,7 +213,9 @@ impl ReadFormat {
                 ReadFormat::DebeziumAvro { key, registry: registry()? }
             }
             #[cfg(feature = "schemas")]
-            Some("protobuf") => ReadFormat::Protobuf(registry()?),
+            Some("protobuf") if settings.has(REGISTRY) => ReadFormat::Protobuf(registry()?),
+            #[cfg(feature = "schemas")]
+            Some("protobuf") => ReadFormat::PlainProtobuf(protobuf::plain::read_type(settings, columns)?),
             word => match word.and_then(Envelope::of_format) {
                 Some(envelope) => ReadFormat::JsonChanges {
                     key: read_optional_key(settings, columns),
@@ -286,7 +291,7 @@ impl ReadFormat {
             ReadFormat::Json { .. } | ReadFormat::JsonChanges { .. } => Framing::Lines,
             ReadFormat::Csv(_) | ReadFormat::Raw => Framing::Lengths,
             #[cfg(feature = "schemas")]
-            ReadFormat::PlainAvro(_) => Framing::Lengths,
+            ReadFormat::PlainAvro(_) | ReadFormat::PlainProtobuf(_) => Framing::Lengths,
             #[cfg(feature = "schemas")]
             ReadFormat::Avro(_) | ReadFormat::Protobuf(_) | ReadFormat::DebeziumAvro { .. } => {
                 Framing::Lengths
@@ -338,6 +343,8 @@ impl ReadFormat {
             ReadFormat::Raw => Box::new(raw::Decoder::new(columns, Framing::Lengths, record_bytes_max)?),
             #[cfg(feature = "schemas")]
             ReadFormat::PlainAvro(schema) => schema.decoder(columns)?,
+            #[cfg(feature = "schemas")]
+            ReadFormat::PlainProtobuf(of_type) => protobuf::plain::decoder(of_type, columns)?,
             #[cfg(feature = "schemas")]
             ReadFormat::Avro(registry) => {
                 let format = avro::AvroRecords::new(Arc::clone(&columns));
@@ -466,6 +473,9 @@ pub enum WriteFormat {
     /// Protocol Buffers, with the id of their schema.
     #[cfg(feature = "schemas")]
     Protobuf(SinkSchema),
+    /// Protocol Buffers, without anything before them.
+    #[cfg(feature = "schemas")]
+    PlainProtobuf(protobuf::MessageType),
 }
 
 impl WriteFormat {
@@ -481,7 +491,11 @@ impl WriteFormat {
                 Some(WriteFormat::Avro(schema, sink))
             }
             #[cfg(feature = "schemas")]
-            Some("protobuf") => SinkSchema::read(settings, topic, part).map(WriteFormat::Protobuf),
+            Some("protobuf") if settings.has(REGISTRY) => {
+                SinkSchema::read(settings, topic, part).map(WriteFormat::Protobuf)
+            }
+            #[cfg(feature = "schemas")]
+            Some("protobuf") => protobuf::MessageType::read(settings).map(WriteFormat::PlainProtobuf),
             Some("raw") => Some(WriteFormat::Raw),
             Some("debezium-json") => Some(WriteFormat::DebeziumJson(Spelling::read(settings, "json"))),
             Some("csv") => Some(WriteFormat::Csv(Spelling::read(settings, "csv"))),
@@ -522,6 +536,8 @@ impl WriteFormat {
             WriteFormat::Avro(schema, _) => schema.refusal(columns).into_iter().collect(),
             #[cfg(feature = "schemas")]
             WriteFormat::Protobuf(schema) => protobuf::refusal(columns, &schema.record).into_iter().collect(),
+            #[cfg(feature = "schemas")]
+            WriteFormat::PlainProtobuf(of_type) => of_type.unwritable(columns).into_iter().collect(),
         }
     }
 
@@ -541,6 +557,8 @@ impl WriteFormat {
             WriteFormat::Avro(schema, None) => Box::new(schema.encoder(columns)?),
             #[cfg(feature = "schemas")]
             WriteFormat::Protobuf(schema) => Box::new(protobuf::ProtobufEncoder::new(schema, columns).await?),
+            #[cfg(feature = "schemas")]
+            WriteFormat::PlainProtobuf(of_type) => Box::new(of_type.encoder(columns)?),
         })
     }
 }

@@ -12,6 +12,7 @@ pub const OF_MESSAGES: &[&Format] = &[
     &RAW,
     &AVRO,
     &AVRO_CONFLUENT,
+    &PROTOBUF,
     &PROTOBUF_CONFLUENT,
     &DEBEZIUM_JSON,
     &CANAL_JSON,
@@ -193,9 +194,26 @@ const PROTOBUF_READ: &[Setting] = &[setting(
 )
 .sql("counts-map-entries")];
 
-const PROTO_FILE: &[Setting] = &[
-    setting("proto", Text, "The text of the `.proto` file.").required(),
-    setting("message", Text, "The message type; by default the first."),
+const PROTOBUF_SCHEMA: &[Setting] = &[
+    setting("proto", Text, "The text of the `.proto` file.").in_sql(),
+    setting(
+        "proto_file",
+        Text,
+        "A `.proto` file or descriptor set, which is read when the job is submitted.",
+    )
+    .in_sql(),
+    setting("descriptor_set", Text, "A descriptor set in Base64. The job carries its `proto_file` as this.")
+        .in_sql(),
+    setting("message", Text, "The message type, or its class in Java; by default the first.")
+        .sql("message-class-name"),
+];
+const PROTOBUF_DEFAULTS: &[Setting] =
+    &[setting("read_defaults", Boolean, "Sources: absent fields have their defaults, and are not null.")
+        .sql("read-default-values")
+        .or("false")];
+const PROTOBUF_OPTIONS: &[Setting] = &[
+    option("ignore-parse-errors", Ignored, "A message that cannot be read is a bad record."),
+    option("write-null-string-literal", Refused, "replace the nulls within arrays and maps in the query"),
 ];
 
 const fn with_registry(name: &'static str, word: &'static str) -> Format {
@@ -207,7 +225,7 @@ const fn with_registry(name: &'static str, word: &'static str) -> Format {
     }
 }
 
-/// One JSON object for each record.
+/// One JSON object for each record, or an array of them.
 pub const JSON: Format = Format {
     read: &[JSON_READ, CONVERT],
     written: &[TIMESTAMPS],
@@ -275,9 +293,15 @@ pub const AVRO: Format = Format {
 /// Debezium's events in Avro's container files.
 pub const DEBEZIUM_AVRO_FILES: Format =
     Format { read: &[CHANGES], has_changes: true, ..Format::new("debezium-avro", "debezium-avro") };
-/// Files of Protobuf messages, each after its length.
-pub const PROTOBUF_FILES: Format =
-    Format { read: &[PROTO_FILE], written: &[PROTO_FILE], ..Format::new("", "protobuf") };
+/// Messages of Protobuf without the id of a schema. In files, each comes after its length.
+pub const PROTOBUF: Format = Format {
+    read: &[PROTOBUF_SCHEMA, PROTOBUF_DEFAULTS],
+    written: &[PROTOBUF_SCHEMA],
+    options: &[PROTOBUF_OPTIONS],
+    #[cfg(feature = "schemas")]
+    embed_files: Some(crate::protobuf::embed_file),
+    ..Format::new("protobuf", "protobuf")
+};
 /// Parquet files.
 pub const PARQUET: Format = Format {
     options: &[&[

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use arrow_schema::SchemaRef;
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use weir_formats::Decode;
 use weir_formats::changes::changelog;
 use weir_formats::convert::Conversion;
 use weir_formats::json::{ChangeDecoder, ChangeOptions, Decoder, Envelope, values};
@@ -56,6 +57,11 @@ pub fn check(input: &[u8]) -> usize {
     let written = decoded.text();
     decoded.assert_round_trip(&Decoded::whole(decoder(usize::MAX), written.as_bytes()));
 
+    // Only without arrays is each line one record.
+    let mut without_arrays = chosen();
+    without_arrays.refuse_arrays();
+    let decoded = Decoded::whole(without_arrays, text);
+    let written = decoded.text();
     let is_good = |(number, line): &(u64, &[u8])| {
         !line.iter().all(|byte| b" \t\r".contains(byte)) && decoded.bad.iter().all(|bad| bad.1 != *number)
     };

@@ -8,7 +8,8 @@ use arrow_schema::SchemaRef;
 use prost_reflect::prost::{Message, decode_length_delimiter};
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use weir_core::{Settings, Value};
-use weir_formats::protobuf::delimited::{DelimitedDecoder, MessageType, last_message_end};
+use weir_formats::protobuf::MessageType;
+use weir_formats::protobuf::delimited::{DelimitedDecoder, last_message_end};
 use weir_formats::schema::columns;
 
 use crate::blocks::Decoded;

@@ -144,11 +144,32 @@ pub fn converted(sql: &str, given: &DataType, wanted: &DataType) -> Option<Strin
         .then(|| format!("CAST(({sql}\n) AS {})", data_type::name(wanted)))
 }
 
-/// Has the functions of all calls completed by their providers. It may block, and look at the outside.
-///
-/// **Errors**: one problem for each function that cannot be completed.
-pub fn complete(job: &mut SubmittedJob, catalog: &dyn Catalog) -> Result<(), Vec<Problem>> {
+/// Puts the files that formats name into a job. Returns the problems.
+fn embed_files(job: &mut SubmittedJob, catalog: &dyn Catalog) -> Vec<Problem> {
+    let connectors = catalog.descriptions();
     let mut problems = Vec::new();
+    for operator in &mut job.operators {
+        let (prefix, embedded) = match operator.settings.get_mut("table") {
+            Some(Value::Map(table)) => {
+                let kind = table.get("kind").and_then(Value::as_text).unwrap_or_default().to_owned();
+                ("table.", connectors.embed_files(&kind, table))
+            }
+            _ => ("", connectors.embed_files(&operator.kind, &mut operator.settings)),
+        };
+        if let Err((setting, reason)) = embedded {
+            let field = format!("{prefix}{setting}");
+            problems.push(Problem { operator: operator.uid.clone(), field, reason, nearest: None });
+        }
+    }
+    problems
+}
+
+/// Has the functions of all calls completed by their providers, and the files of formats embedded. It may
+/// block, and look at the outside.
+///
+/// **Errors**: one problem for each function that cannot be completed, and each file that cannot be read.
+pub fn complete(job: &mut SubmittedJob, catalog: &dyn Catalog) -> Result<(), Vec<Problem>> {
+    let mut problems = embed_files(job, catalog);
     for operator in job.operators.iter_mut().filter(|operator| operator.kind == CALL) {
         // Planning reports a function without a kind.
         let Some(Value::Map(function)) = operator.settings.get_mut(FUNCTION) else { continue };

@@ -118,7 +118,8 @@ pub struct BlockReader {
     /// The layout, until the first block takes it.
     layout: Option<Layout>,
     has_returns: bool,
-    is_array: bool,
+    /// The bytes that the file may end with; empty if any.
+    endings: &'static [u8],
     /// The last byte that was read, apart from white space.
     last_byte: Option<u8>,
     size_bytes: u64,
@@ -155,7 +156,7 @@ impl BlockReader {
             ahead: Vec::new(),
             layout: None,
             has_returns: false,
-            is_array: false,
+            endings: &[],
             last_byte: None,
             size_bytes: 0,
             read_until: 0,
@@ -240,7 +241,8 @@ impl BlockReader {
                 return Ok(None);
             }
             let is_at_end = self.fill(&mut block.bytes)? == 0;
-            if is_at_end && self.is_array && self.last_byte.is_some_and(|last| last != b']') {
+            let is_open = |last: u8| !self.endings.is_empty() && !self.endings.contains(&last);
+            if is_at_end && self.last_byte.is_some_and(is_open) {
                 return Err(ReadError::Unclosed);
             }
             if let Some(cut) = self.cut(&block, is_at_end) {
@@ -335,7 +337,10 @@ impl BlockReader {
                 self.ahead = ahead;
             }
             let layout = sniffer.layout(&front);
-            (self.has_returns, self.is_array) = (layout.has_returns, layout.is_array);
+            self.has_returns = layout.has_returns;
+            if layout.is_array {
+                self.endings = if layout.has_array_line { b"]}" } else { b"]" };
+            }
             if layout.has_returns {
                 replace_returns(&mut front);
                 replace_returns(&mut self.ahead);

@@ -71,6 +71,8 @@ pub struct Layout {
     pub has_spread_values: bool,
     /// Whether they are the items of an array, whose end shows that the file is whole.
     pub is_array: bool,
+    /// Whether that array ends with the first line. Lines of objects may follow it as well as more arrays.
+    pub has_array_line: bool,
     /// That of a CSV file with a header.
     pub dialect: Option<Dialect>,
     /// Offset after the title above the header; 0 if there is none.
@@ -127,6 +129,8 @@ impl Sniffer {
             _ => {
                 layout.has_spread_values = values::has_spread_values(&text, &self.schema);
                 layout.is_array = layout.has_spread_values && values::is_array(&text);
+                let first_line = text.trim_ascii().split(|byte| *byte == b'\n').next().unwrap_or_default();
+                layout.has_array_line = serde_json::from_slice::<Vec<serde_json::Value>>(first_line).is_ok();
                 layout.warnings.extend(values::wrapped_records(&text, &self.schema).map(|name| {
                     format!(
                         "the objects in '{name}' have more of the columns than the first record, and are not \

@@ -177,7 +177,7 @@ pub const FILESYSTEM: Connector = Connector {
         &formats::CSV,
         &formats::RAW,
         &formats::AVRO_FILES,
-        &formats::PROTOBUF_FILES,
+        &formats::PROTOBUF,
         &formats::PARQUET,
         &formats::DEBEZIUM_JSON,
         &formats::CANAL_JSON,

@@ -15,7 +15,7 @@ use weir_formats::convert::Conversion;
 use weir_formats::json::{ChangeOptions, Envelope};
 use weir_formats::messages::{Framing, read_optional_key, refuses_missing_fields, refuses_unknown_fields};
 #[cfg(feature = "schemas")]
-use weir_formats::protobuf::delimited::{DelimitedDecoder, MessageType};
+use weir_formats::protobuf::{MessageType, delimited::DelimitedDecoder};
 use weir_formats::schema::read_schema;
 use weir_formats::{Decode, csv, json, raw, unreadable_columns};
 use weir_operator_api::{OperatorError, Result};
@@ -399,7 +399,7 @@ fn read_format(
                 #[cfg(feature = "schemas")]
                 "debezium-avro" => Format::DebeziumAvro,
                 #[cfg(feature = "schemas")]
-                "protobuf" => Format::Protobuf(MessageType::read(settings)?),
+                "protobuf" => Format::Protobuf(MessageType::read_for_source(settings)?),
                 "raw" => Format::Raw,
                 "parquet" => Format::Parquet,
                 _ => Format::Json {

@@ -14,7 +14,7 @@ use weir_file_store::{parquet_codec, usual_parquet_codec};
 use weir_formats::avro;
 use weir_formats::csv::CsvHeader;
 #[cfg(feature = "schemas")]
-use weir_formats::protobuf::delimited::{DelimitedEncoder, MessageType};
+use weir_formats::protobuf::{MessageType, delimited::DelimitedEncoder};
 use weir_formats::spelling::Spelling;
 use weir_formats::text::can_write;
 use weir_formats::{Encode, raw};

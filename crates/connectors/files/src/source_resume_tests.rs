@@ -348,3 +348,26 @@ fn rows_of_one_change_event_come_once_wherever_a_job_is_restored() {
         assert_eq!(output.rows.into_values().flatten().collect::<Vec<_>>(), expected, "rate {rate}");
     }
 }
+
+#[test]
+fn items_of_arrays_come_once_wherever_a_job_is_restored() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("uploads.json");
+    let upload = |n: usize| {
+        let [first, second, third] = [0, 1, 2].map(|item| format!(r#"{{"n":{}}}"#, 3 * n + item));
+        format!("{first}\n[]\n[{{\"n\":\"x\"}}]\n[{second}, {{\"n\":\"y\"}}, {third}]\n")
+    };
+    std::fs::write(&path, (0..100).map(upload).collect::<String>()).expect("writes");
+    for (rate, events, split_bytes) in [(0, 1, 1 << 20), (0, 2, 1500), (10, 1, 1500), (10, 3, 1 << 20)] {
+        let more = [("rate", Value::Integer(rate)), ("split_bytes", Value::Integer(split_bytes))];
+        let map = settings(&path, &more);
+        let attempts =
+            [7, 1, 2, 4, 1, 101].map(|batch_rows| ReadAttempt { parallelism: 1, batch_rows, events });
+        let output = run(async { check(&FileSource, &map, splits(&map, 1).await, None, &attempts).await });
+        assert!(output.rows.into_values().flatten().eq((0..300).map(|n| format!("{n},"))), "{more:?}");
+        assert_eq!(output.bad.len(), 200);
+        assert!(output.bad.iter().all(|bad| bad.original.as_ref().is_some_and(|item| item.len() == 9)));
+        let third = output.records.into_values().flatten().nth(2).flatten();
+        assert_eq!(third, Some((4, Some(br#"{"n":2}"#.to_vec()))));
+    }
+}

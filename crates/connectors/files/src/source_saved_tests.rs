@@ -268,7 +268,9 @@ fn damaged_json_record_takes_no_others_with_it() {
     let lines: Vec<_> = found[3..].iter().filter_map(|bad| bad.split(':').next()).collect();
     assert_eq!(lines, ["line 1", "line 2", "line 4", "line 6"]);
     let lines = outcome("a.json", "[{\"truck_id\":1}]\n{\"truck_id\":2}\n", &[]);
-    assert_eq!(lines, ["2,,,", "line 1: byte 1: expected an object"], "a file of lines stays one");
+    assert_eq!(lines, ["1,,,", "2,,,"]);
+    let lines = outcome("a.json", "[{\"truck_id\":1}]\n[]\n{\"truck_id\":2}\n", &[]);
+    assert_eq!(lines, ["1,,,", "2,,,"], "no array is open");
     assert_eq!(outcome("a.json", "{\n\"other\": 1\n}\n{\n\"truck_id\": 2\n}", &[]), [",,,", "2,,,"]);
     let wrapped = outcome("a.json", "{\n\"trucks\": [1]\n}", &[]);
     assert!(wrapped.iter().all(|bad| bad.starts_with("line")), "no row of nulls: {wrapped:?}");

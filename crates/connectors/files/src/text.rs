@@ -7,7 +7,7 @@ use arrow_select::filter::filter_record_batch;
 use weir_core::{ProvenanceBuilder, SourceRecord};
 use weir_formats::csv::{blank_lines, ends_with_totals};
 use weir_formats::json::values::before_value;
-use weir_formats::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, DecodePosition, too_long};
+use weir_formats::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, DecodePosition, DecodedArray, too_long};
 use weir_operator_api::{BadRecord, OperatorError, Result};
 
 use crate::blocks::{BlockOptions, Framing, OversizedLine, TextBlock, TextBlocks};
@@ -224,29 +224,63 @@ impl TextSplit {
         let new_rows = decoder.rows() - before;
         let end = self.block.offset + self.in_block.at as u64;
         self.decoded_until = end;
-        let start_of = |text: &BadText| self.block.offset + text.position.at as u64;
         if self.has_row_ends {
             self.row_ends.extend(std::iter::repeat_n(end, new_rows));
         }
-        // Blank lines may come before the record.
-        let start = bad.last().map_or(from, |text| start_of(text) + 1);
-        let is_new = !is_known || !(is_counted || self.restored.has(start, end));
-        self.counted_rows = self.counted_rows.saturating_sub(new_rows as u64);
-        if is_known {
-            self.are_new.extend(std::iter::repeat_n(is_new, new_rows));
-        }
-        if is_new && new_rows > 0 {
-            self.note_provenance(began, bad.last(), new_rows);
+        // Rows are those of the last record, wherever single ones matter.
+        let last_array = decoder.arrays().last().filter(|_| is_single).cloned();
+        if let Some(array) = last_array.as_ref().filter(|array| !array.rows.is_empty()) {
+            self.note_items(array, is_known);
+        } else {
+            let after_bad = bad.last().map(|text| text.position.at + text.len.max(1));
+            let after_others = after_bad.max(last_array.map(|array| array.place.end));
+            // Blank lines may come before the record.
+            let start = after_others.map_or(from, |at| self.block.offset + at as u64);
+            let is_new = !is_known || !(is_counted || self.restored.has(start.min(end), end));
+            self.counted_rows = self.counted_rows.saturating_sub(new_rows as u64);
+            if is_known {
+                self.are_new.extend(std::iter::repeat_n(is_new, new_rows));
+            }
+            if is_new && new_rows > 0 {
+                self.note_provenance(began, bad.last(), new_rows);
+            }
         }
         for text in bad {
             let start = self.block.offset + text.position.at as u64;
-            if !self.restored.has_bad(start) {
+            if !self.restored.has_bad(start) && !self.is_in_bad_array(&text) {
                 let record = self.bad_record(&text);
                 self.push_bad(record, start);
                 self.bad_bytes += text.len;
             }
         }
         Ok(is_full)
+    }
+
+    /// Whether a bad item is of an array that was emitted as one bad record before the job was restored.
+    fn is_in_bad_array(&mut self, text: &BadText) -> bool {
+        let arrays = self.decoder.get().arrays();
+        let array = arrays.get(arrays.partition_point(|array| array.place.end <= text.position.at));
+        let start = array.map(|array| array.place.start).filter(|start| *start <= text.position.at);
+        start.is_some_and(|start| self.restored.has_bad(self.block.offset + start as u64))
+    }
+
+    /// Notes the rows of the array that was decoded last. Each has its own item as its record.
+    fn note_items(&mut self, array: &DecodedArray, is_known: bool) {
+        let offset_of = |at: usize| self.block.offset + at as u64;
+        let was_emitted = self.restored.has_bad(offset_of(array.place.start));
+        for item in &array.rows {
+            let is_new = !was_emitted && !self.restored.has_bad(offset_of(item.start));
+            if is_known {
+                self.are_new.push(is_new);
+            }
+            if let Some(provenance) = self.provenance.as_mut().filter(|_| is_new || !is_known) {
+                let position =
+                    if self.piece.start == 0 { self.in_block.lines } else { offset_of(item.start) };
+                let original = Some(&self.block.bytes[item.clone()]);
+                let record = SourceRecord { source: &self.piece.path, position: position as i64, original };
+                provenance.push(Some(record));
+            }
+        }
     }
 
     /// Notes the record that was decoded last, for each of its rows. Between `began` and it there are only

@@ -194,7 +194,7 @@ impl Deletions {
                 }
                 Err(reason) => {
                     let reason = format!("a tombstone without its deletion, and {reason}");
-                    faults.push(RecordFault { message: *number, code: CODE, reason });
+                    faults.push(RecordFault::new(*number, CODE, reason));
                 }
             }
         }

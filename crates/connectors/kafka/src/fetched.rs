@@ -7,6 +7,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use weir_core::SplitIndex;
 use weir_formats::messages::{Framed, Framing, LENGTH_BYTES, frame};
 
+use crate::arrays::ItemPlace;
 use crate::headers::MessageHeaders;
 use crate::key_columns::KeyColumns;
 use crate::native::RawMessage;
@@ -133,7 +134,7 @@ impl FetchedMessage {
     }
 }
 
-/// Why a message of a run gives no row.
+/// Why a message of a run, or an item of its array, gives no row.
 #[derive(Clone, Debug)]
 pub struct RecordFault {
     /// Its number in the run.
@@ -142,6 +143,15 @@ pub struct RecordFault {
     pub code: &'static str,
     /// What is wrong, for a person.
     pub reason: String,
+    /// The item, unless the whole message is bad.
+    pub item: Option<ItemPlace>,
+}
+
+impl RecordFault {
+    /// The fault of a whole message.
+    pub fn new(message: usize, code: &'static str, reason: impl Into<String>) -> RecordFault {
+        RecordFault { message, code, reason: reason.into(), item: None }
+    }
 }
 
 /// Which values give a row.
@@ -343,6 +353,12 @@ impl FetchedRun {
     /// Where the value of a message is in the lines, with its line end or its length.
     pub fn place(&self, number: usize) -> std::ops::Range<usize> {
         self.messages[number].at..self.messages.get(number + 1).map_or(self.lines.len(), |next| next.at)
+    }
+
+    /// An item of the value of a message as it came, or else the whole value.
+    pub fn original(&self, number: usize, item: Option<&ItemPlace>) -> &[u8] {
+        let value = self.value(number);
+        item.map_or(value, |item| &value[item.clone()])
     }
 
     /// The value of a message as it came.

@@ -170,7 +170,8 @@ pub type MessageRows = (Option<RecordBatch>, Vec<usize>);
 impl KeyDecoder {
     /// **Errors**: a secret of the registry is missing; internal ones.
     pub fn new(keys: &KeyColumns, context: &ReaderContext) -> Result<KeyDecoder> {
-        let decoder = keys.format.decoder(&keys.fields, context, RECORD_BYTES_MAX)?;
+        let mut decoder = keys.format.decoder(&keys.fields, context, RECORD_BYTES_MAX)?;
+        decoder.refuse_arrays();
         Ok(KeyDecoder { keys: Arc::new(keys.clone()), decoder })
     }
 
@@ -187,7 +188,7 @@ impl KeyDecoder {
         }
         let (mut bad, mut rows) = (bad.into_iter().peekable(), 0..);
         let of_message = |(message, start): &(usize, Option<usize>)| {
-            let fault = |code, reason: &str| RecordFault { message: *message, code, reason: reason.into() };
+            let fault = |code, reason: &str| RecordFault::new(*message, code, reason);
             let row = match bad.next_if(|bad| Some(bad.position.at) == *start) {
                 Some(bad) => Err(fault(bad.code, &format!("in the key: {}", bad.message))),
                 None if start.is_none() => Err(fault(BAD_KEY, "the key is empty")),
@@ -241,14 +242,22 @@ impl DecodedKeys {
                 Some(Err(fault)) => Err(fault.clone()),
                 Some(Ok(row)) => Ok(Some(*row)),
                 None if !needs_key || value.is_some() && self.keys.is_taken_from_value() => Ok(None),
-                None => Err(RecordFault { message, code: BAD_KEY, reason: "the record has no key".into() }),
+                None => Err(RecordFault::new(message, BAD_KEY, "the record has no key")),
             };
             match key {
                 Ok(key) => {
                     joined.push(message);
                     places.push((key, value));
+                    // The other items of an array.
+                    while let Some((_, row)) = value_rows.next_if(|(of, _)| **of == message) {
+                        joined.push(message);
+                        places.push((key, Some(row)));
+                    }
                 }
-                Err(fault) => faults.push(fault),
+                Err(fault) => {
+                    while value_rows.next_if(|(of, _)| **of == message).is_some() {}
+                    faults.push(fault);
+                }
             }
         }
         let rows = (!places.is_empty()).then(|| self.rows_at(values.as_ref(), &places));
@@ -263,10 +272,9 @@ impl DecodedKeys {
     ) -> Result<RecordBatch> {
         let key_rows: UInt32Array = places.iter().map(|(key, _)| *key).collect();
         let value_rows: UInt32Array = places.iter().map(|(_, value)| *value).collect();
-        // Rows keep their order, so as many without a gap are all.
         let taken = |column: &ArrayRef, rows: &UInt32Array| match rows.null_count() {
             nulls if nulls == rows.len() => Ok(new_null_array(column.data_type(), nulls)),
-            0 if rows.len() == column.len() => Ok(Arc::clone(column)),
+            0 if rows.values().iter().copied().eq(0..column.len() as u32) => Ok(Arc::clone(column)),
             _ => take(column, rows, None),
         };
         let column = |field: &Arc<Field>| {

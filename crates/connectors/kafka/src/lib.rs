@@ -35,6 +35,7 @@
 //! mirror      where a source goes on at a standby site (coordinator)
 //! rebuild     where the history of a source begins, and whether it is still there (coordinator)
 //! round       how far a round of a rebuild reads each partition
+//! arrays      values that give a row for each item (pure)
 //! replay      records that are written to their topic again (a command)
 //! transactions what the sinks of all jobs have left on a cluster (the command `weir txn`)
 //! native      what the crate `rdkafka` does not offer of librdkafka: the only unsafe code
@@ -42,6 +43,7 @@
 //! The engine deals partitions out and keeps their offsets. Consumer groups are never balanced, and committed
 //! offsets are read only where a new job is told to start at them: they once moved under a restored job.
 
+mod arrays;
 mod at_once;
 mod change_events;
 mod client;
@@ -92,6 +94,8 @@ mod turns;
 mod withheld;
 mod writer;
 
+#[cfg(test)]
+mod array_tests;
 #[cfg(test)]
 mod bytes_tests;
 #[cfg(all(test, feature = "schemas"))]

@@ -6,7 +6,8 @@
 //!                             ^          emitted: 7, 8, 10   =>  offset 11
 //! ```
 //! What was emitted as bad is known by its offset. A job that goes on with another schema judges the
-//! records anew, and would otherwise lose those that have become bad.
+//! records anew, and would otherwise lose those that have become bad. The rows of one record are emitted
+//! together, so a position is never within an array, but it names the bad items too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use weir_operator_api::{
     BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, Stall,
 };
 
+use crate::arrays::{self, ArrayRows, EmittedItems, ItemPlace};
 use crate::change_events::{self, Deletions, Tombstones};
 use crate::fetched::{FetchedRun, PartitionStart, RecordFault, ValueKind};
 use crate::fetcher::{FetchChanges, FetchOptions, Fetcher, LOST};
@@ -92,6 +94,8 @@ struct PartitionProgress {
     seen: i64,
     /// Offsets from `next` on whose records were emitted as bad.
     emitted_bad: BTreeSet<i64>,
+    /// The same for single items of arrays.
+    emitted_items: EmittedItems,
     /// If the last record was a deletion that a tombstone follows: the hash of its key.
     deleted_key: Option<u64>,
     landmarks: Landmarks,
@@ -106,7 +110,8 @@ struct PartitionProgress {
 enum PendingEvent {
     Bad {
         split: SplitIndex,
-        bad: Vec<BadRecord>,
+        /// Each with its item, unless it is a whole record.
+        bad: Vec<(BadRecord, Option<ItemPlace>)>,
     },
     Rows {
         split: SplitIndex,
@@ -150,7 +155,11 @@ impl KafkaReader {
             clock: Arc::clone(&context.clock),
         };
         let fetcher = Fetcher::new(&settings, options)?;
-        let decoder = settings.decoder(&context)?;
+        let mut decoder = settings.decoder(&context)?;
+        if settings.keys.as_ref().is_some_and(|keys| keys.is_upsert) {
+            // Such a record is the one row of its key: compaction keeps no other.
+            decoder.refuse_arrays();
+        }
         let stall = decoder.stall();
         let lag = LagWatch::start(fetcher.consumer(), &context, stall.clone());
         let mut reader = KafkaReader {
@@ -299,12 +308,13 @@ impl KafkaReader {
         } else {
             self.decoder.decode(&run.lines, at, rows_max, &mut bad)?;
         }
+        let arrays = ArrayRows::new(run, self.decoder.arrays());
         let is_last = at.at >= run.lines.len();
         let end = run.messages.partition_point(|message| message.at < at.at);
         let end = if is_last { run.messages.len() } else { end };
         let rows = if self.decoder.rows() > 0 { Some(self.decoder.take()?) } else { None };
         let next = run.messages.get(end).map_or(run.next, |message| message.offset);
-        let part = RunPart { run, known: &open.known, messages: first..end };
+        let part = RunPart { run, known: &open.known, messages: first..end, arrays };
         let (mut faults, lines) = part.judge(bad);
         let rows = match (&open.keys, row_counts) {
             (Some(keys), _) => keys.join((run, first..end), (rows, lines), &mut faults)?,
@@ -318,10 +328,10 @@ impl KafkaReader {
         if !bad.is_empty() {
             self.ready.push_back(PendingEvent::Bad { split, bad });
         }
+        let provenance = self.context.notes_provenance.then(|| part.provenance(&rows.1));
         let (rows, lines) = part.new_rows(rows)?;
         if let Some(rows) = rows {
             let rows = part.with_metadata(rows, (&self.settings, &lines))?;
-            let provenance = self.context.notes_provenance.then(|| part.provenance(&lines));
             let arrival_times = part.arrival_times(&lines);
             self.ready.push_back(PendingEvent::Rows { split, rows, provenance, arrival_times });
             open.has_rows = true;
@@ -364,9 +374,14 @@ impl KafkaReader {
         match event {
             PendingEvent::Bad { split, bad } => {
                 let partition = self.partitions.get_mut(&split)?;
-                partition.emitted_bad.extend(bad.iter().filter_map(|bad| bad.position));
+                for (bad, item) in &bad {
+                    match item {
+                        Some(item) => partition.emitted_items.0.extend(bad.position.zip(Some(item.start))),
+                        None => partition.emitted_bad.extend(bad.position),
+                    }
+                }
                 self.advance_with(split);
-                Some(SourceEvent::Bad(bad))
+                Some(SourceEvent::Bad(bad.into_iter().map(|(bad, _)| bad).collect()))
             }
             PendingEvent::Rows { split, rows, provenance, arrival_times } => {
                 self.advance_with(split);
@@ -378,6 +393,7 @@ impl KafkaReader {
                 (partition.next, partition.epoch, partition.deleted_key) = (next, epoch, deleted_key);
                 partition.seen = next;
                 partition.emitted_bad.retain(|offset| *offset >= next);
+                partition.emitted_items.0.retain(|(offset, _)| *offset >= next);
                 None
             }
             PendingEvent::Read { split, seen, time_ms, landmark } => {
@@ -457,7 +473,8 @@ impl PartitionProgress {
         ];
         let deleted = self.deleted_key.map(|hash| ("deleted_key", Value::Text(hash.to_string())));
         let deadline = self.deadline_ms.map(|time_ms| ("deadline_ms", Value::Text(time_ms.to_string())));
-        let fields = fields.into_iter().chain(deleted).chain(deadline);
+        let items = self.emitted_items.to_value().map(|items| (arrays::FIELD, items));
+        let fields = fields.into_iter().chain(deleted).chain(deadline).chain(items);
         Value::Map(fields.map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
@@ -475,9 +492,9 @@ impl PartitionProgress {
                 (None, Some(bad_until)) if bad_until <= next => BTreeSet::new(),
                 _ => return None,
             };
-            Some((next, i32::try_from(*epoch).ok()?, emitted))
+            Some((next, i32::try_from(*epoch).ok()?, emitted, EmittedItems::of_position(map)?))
         };
-        let (next, epoch, emitted_bad) = read().ok_or_else(|| {
+        let (next, epoch, emitted_bad, emitted_items) = read().ok_or_else(|| {
             if position.as_map().is_some_and(|map| map.contains_key("bad_until")) {
                 return older_position();
             }
@@ -487,7 +504,17 @@ impl PartitionProgress {
         let deadline_ms = position.as_map().and_then(|map| map.get("deadline_ms")?.as_text()?.parse().ok());
         let seen = group_offset(position).unwrap_or(next);
         let landmarks = Landmarks::of_position(position);
-        Ok(PartitionProgress { next, epoch, seen, emitted_bad, deleted_key, landmarks, deadline_ms, ..self })
+        Ok(PartitionProgress {
+            next,
+            epoch,
+            seen,
+            emitted_bad,
+            emitted_items,
+            deleted_key,
+            landmarks,
+            deadline_ms,
+            ..self
+        })
     }
 }
 
@@ -496,45 +523,62 @@ struct RunPart<'r> {
     run: &'r FetchedRun,
     known: &'r PartitionProgress,
     messages: std::ops::Range<usize>,
+    arrays: ArrayRows,
 }
 
 impl RunPart<'_> {
-    /// The messages whose values are bad, and the numbers of those that gave rows.
+    /// The values and items that are bad, and for each row the number of its message.
     fn judge(&self, bad: Vec<BadText>) -> (Vec<RecordFault>, Vec<usize>) {
         let (mut faults, mut lines) = (Vec::new(), Vec::new());
         let mut texts = bad.into_iter().peekable();
         for number in self.messages.clone() {
             let message = self.run.messages[number];
-            let (code, reason) = match message.kind {
-                ValueKind::Tombstone => continue,
-                ValueKind::Bad => (BAD_VALUE, "the value is empty".to_owned()),
-                ValueKind::Line => match texts.next_if(|text| text.position.at == message.at) {
-                    Some(text) => (text.code, text.message),
-                    None => {
-                        lines.push(number);
-                        continue;
-                    }
+            match (message.kind, self.arrays.row_count(number)) {
+                (ValueKind::Tombstone, _) => {}
+                (ValueKind::Bad, _) => faults.push(RecordFault::new(number, BAD_VALUE, "the value is empty")),
+                (ValueKind::Line, None) => match texts.next_if(|text| text.position.at == message.at) {
+                    Some(text) => faults.push(RecordFault::new(number, text.code, text.message)),
+                    None => lines.push(number),
                 },
-            };
-            faults.push(RecordFault { message: number, code, reason });
+                (ValueKind::Line, Some(row_count)) => {
+                    lines.extend(std::iter::repeat_n(number, row_count));
+                    while let Some(text) = texts.next_if(|text| text.position.at < self.run.place(number).end)
+                    {
+                        let start = text.position.at - message.at;
+                        let item = Some(start..start + text.len);
+                        faults
+                            .push(RecordFault { item, ..RecordFault::new(number, text.code, text.message) });
+                    }
+                }
+            }
         }
         (faults, lines)
     }
 
+    /// Whether a message, or this item of it, was emitted as bad before the job was restored.
+    fn was_bad(&self, number: usize, item: Option<&ItemPlace>) -> bool {
+        let offset = self.run.messages[number].offset;
+        self.known.emitted_bad.contains(&offset) || self.known.emitted_items.has(offset, item)
+    }
+
     /// The bad records that were not emitted before, in their order.
-    fn new_bad_records(&self, mut faults: Vec<RecordFault>) -> Vec<BadRecord> {
-        faults.retain(|fault| !self.known.emitted_bad.contains(&self.run.messages[fault.message].offset));
-        faults.sort_by_key(|fault| fault.message);
-        let record = |RecordFault { message: number, code, reason }| {
+    fn new_bad_records(&self, mut faults: Vec<RecordFault>) -> Vec<(BadRecord, Option<ItemPlace>)> {
+        faults.retain(|fault| !self.was_bad(fault.message, fault.item.as_ref()));
+        faults.sort_by_key(|fault| (fault.message, fault.item.is_some()));
+        // The letter of an array with a bad key has all its items.
+        faults.dedup_by(|later, first| later.message == first.message && first.item.is_none());
+        let record = |RecordFault { message: number, code, reason, item }| {
             let message = self.run.messages[number];
-            BadRecord {
+            let original = || BadRecord::original_text(self.run.original(number, item.as_ref()));
+            let bad = BadRecord {
                 code,
                 message: reason,
                 source: Some(self.source()),
                 position: Some(message.offset),
-                original: (!message.is_tombstone()).then(|| BadRecord::original_text(self.run.value(number))),
+                original: (!message.is_tombstone()).then(original),
                 refused: None,
-            }
+            };
+            (bad, item)
         };
         faults.into_iter().map(record).collect()
     }
@@ -544,15 +588,16 @@ impl RunPart<'_> {
         format!("{}[{}]", self.known.name, self.known.partition)
     }
 
-    /// The messages with these numbers, as the provenance of their rows.
+    /// The messages with these numbers, or their items, as the provenance of the [`RunPart::new_rows`].
     fn provenance(&self, lines: &[usize]) -> Provenance {
         let start =
             |number: usize| self.run.messages.get(number).map_or(self.run.lines.len(), |next| next.at);
         let bytes = start(self.messages.end) - start(self.messages.start);
         let (mut records, source) = (ProvenanceBuilder::with_capacity(lines.len(), bytes), self.source());
-        for number in lines {
+        let rows = lines.iter().zip(self.arrays.items(lines));
+        for (number, item) in rows.filter(|(number, item)| !self.was_bad(**number, *item)) {
             let message = self.run.messages[*number];
-            let original = Some(self.run.value(*number));
+            let original = Some(self.run.original(*number, item));
             let record = SourceRecord { source: &source, position: message.offset, original };
             // A replay would give a tombstone an empty value.
             records.push((!message.is_tombstone()).then_some(record));
@@ -570,13 +615,15 @@ impl RunPart<'_> {
 
     /// The rows without those of records that were emitted as bad before, and were readable this time.
     fn new_rows(&self, (rows, lines): MessageRows) -> Result<MessageRows> {
-        let is_new = |line: &usize| !self.known.emitted_bad.contains(&self.run.messages[*line].offset);
         let Some(rows) = rows else { return Ok((None, lines)) };
-        if self.known.emitted_bad.is_empty() {
+        if self.known.emitted_bad.is_empty() && self.known.emitted_items.0.is_empty() {
             return Ok((Some(rows), lines));
         }
-        let rows = filter_record_batch(&rows, &lines.iter().map(|line| Some(is_new(line))).collect())?;
-        let lines = lines.into_iter().filter(is_new).collect();
+        let items = lines.iter().zip(self.arrays.items(&lines));
+        let are_new: Vec<bool> = items.map(|(number, item)| !self.was_bad(*number, item)).collect();
+        let lines =
+            lines.iter().zip(&are_new).filter(|(_, is_new)| **is_new).map(|(line, _)| *line).collect();
+        let rows = filter_record_batch(&rows, &are_new.into())?;
         Ok(((rows.num_rows() > 0).then_some(rows), lines))
     }
 

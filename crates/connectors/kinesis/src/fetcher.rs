@@ -58,7 +58,12 @@ impl Record {
 
     /// The position after one of its items.
     pub fn after(&self, item: u32) -> Cursor {
-        Cursor::after(Mark { sequence: self.sequence.clone(), item, arrival_ms: self.arrival_ms() })
+        self.within(item, WHOLE)
+    }
+
+    /// The position after so many bytes of one of its items.
+    pub fn within(&self, item: u32, bytes: u32) -> Cursor {
+        Cursor::after(Mark { sequence: self.sequence.clone(), item, bytes, arrival_ms: self.arrival_ms() })
     }
 }
 

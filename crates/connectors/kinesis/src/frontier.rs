@@ -7,6 +7,7 @@
 //! ```
 //! A key stays in its subtask, so a child only has to wait for parents that the same reader reads.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -70,11 +71,22 @@ pub struct Mark {
     pub sequence: Sequence,
     /// Its number in an aggregated record, or [`WHOLE`].
     pub item: u32,
+    /// The bytes of that message before it, or [`WHOLE`]. An array with bad items takes several events.
+    #[serde(default = "whole", skip_serializing_if = "is_whole")]
+    pub bytes: u32,
     pub arrival_ms: i64,
 }
 
-/// After all items of a record.
+/// After all items of a record, or all bytes of a message.
 pub const WHOLE: u32 = u32::MAX;
+
+fn whole() -> u32 {
+    WHOLE
+}
+
+fn is_whole(bytes: &u32) -> bool {
+    *bytes == WHOLE
+}
 
 /// A position in a shard. Times are milliseconds since 1970, and 0 if they are unknown.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -97,8 +109,14 @@ impl Cursor {
         Cursor { safe_ms: last.arrival_ms, last: Some(last), ..Cursor::default() }
     }
 
-    pub fn is_before(&self, sequence: &Sequence, item: u32) -> bool {
-        self.last.as_ref().is_none_or(|last| (&last.sequence, last.item) < (sequence, item))
+    /// How many bytes of a message were emitted; `None` if all were.
+    pub fn emitted_of(&self, sequence: &Sequence, item: u32) -> Option<u32> {
+        let Some(last) = &self.last else { return Some(0) };
+        match (&last.sequence, last.item).cmp(&(sequence, item)) {
+            Ordering::Less => Some(0),
+            Ordering::Equal if last.bytes != WHOLE => Some(last.bytes),
+            _ => None,
+        }
     }
 }
 

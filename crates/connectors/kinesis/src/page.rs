@@ -1,13 +1,14 @@
 //! Turns the records of one fetch into events (pure). Rows and bad records keep their order, so that one
 //! cursor says what was emitted.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 use weir_core::{ArrivalTimes, Provenance, ProvenanceBuilder, SourceRecord};
 use weir_formats::messages::frame;
-use weir_formats::{BAD_TEXTS_MAX, Decode, DecodePosition};
+use weir_formats::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition};
 use weir_operator_api::{BadRecord, Result};
 
 use crate::aggregate::{Message, hash, unpack};
@@ -24,12 +25,28 @@ struct Item {
     number: u32,
     /// In the block; empty for blank JSON.
     place: Range<usize>,
+    /// How many of its bytes were emitted before the job was restored.
+    emitted_bytes: usize,
+}
+
+impl Item {
+    /// Where a part of the block is in its value.
+    fn part(&self, of_block: &Range<usize>) -> Range<usize> {
+        of_block.start - self.place.start..of_block.end - self.place.start
+    }
+}
+
+/// What a row was made of.
+#[derive(Clone)]
+pub struct RowOrigin {
+    item: usize,
+    /// In its value: all of it, or an object of its array.
+    text: Range<usize>,
 }
 
 /// What one event has.
 pub enum Decoded {
-    /// With the item of each row.
-    Rows(RecordBatch, Vec<usize>),
+    Rows(RecordBatch, Vec<RowOrigin>),
     Bad(Vec<BadRecord>),
 }
 
@@ -43,6 +60,8 @@ pub struct Page {
     items: Vec<Item>,
     /// The first item that no event has covered.
     next: usize,
+    /// The events of the item before it that are still to come, each with the position after it.
+    pending: VecDeque<(Decoded, Cursor)>,
 }
 
 impl Page {
@@ -54,10 +73,13 @@ impl Page {
                 // Records without keys are spread, or a reader of their shard would hold the watermark.
                 let place =
                     || if message.key.is_empty() { hash(record.sequence.as_str()) } else { message.hash() };
-                if claim.cursor_of(place).is_some_and(|at| at.is_before(&record.sequence, number)) {
+                if let Some(bytes) =
+                    claim.cursor_of(place).and_then(|at| at.emitted_of(&record.sequence, number))
+                {
                     let start = block.len();
                     frame(&message.value, settings.format.framing(), &mut block);
-                    items.push(Item { message, record: index, number, place: start..block.len() });
+                    let place = start..block.len();
+                    items.push(Item { message, record: index, number, place, emitted_bytes: bytes as usize });
                 }
             };
             let counts =
@@ -81,32 +103,50 @@ impl Page {
             records,
             items,
             next: 0,
+            pending: VecDeque::new(),
         }
     }
 
     pub fn is_done(&self) -> bool {
-        self.next == self.items.len()
+        self.next == self.items.len() && self.pending.is_empty()
     }
 
     /// Decodes the next run of good or of bad items, of which there must be one. Returns the position
     /// after it.
     pub fn decode(&mut self, decoder: &mut dyn Decode, rows_max: usize) -> Result<(Decoded, Cursor)> {
+        if let Some(event) = self.pending.pop_front() {
+            return Ok(event);
+        }
         let (mut of_rows, mut bad, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         while of_rows.len() < rows_max
             && bad.len() < BAD_TEXTS_MAX
             && let Some(item) = self.items.get(self.next)
         {
-            let fault = if item.place.is_empty() {
-                Some((BAD_RECORD, "the record is empty".to_owned()))
-            } else {
-                let mut at = DecodePosition { at: item.place.start, lines: 0 };
-                decoder.decode(&self.block[..item.place.end], &mut at, usize::MAX, &mut faults)?;
-                faults.pop().map(|fault| (fault.code, fault.message))
+            let mut at = DecodePosition { at: item.place.start, lines: 0 };
+            decoder.decode(&self.block[..item.place.end], &mut at, usize::MAX, &mut faults)?;
+            let array = decoder.arrays().first();
+            let origin = |text| RowOrigin { item: self.next, text };
+            if let Some(array) = array.filter(|_| !faults.is_empty() || item.emitted_bytes > 0) {
+                if !of_rows.is_empty() || !bad.is_empty() {
+                    break;
+                }
+                let origins = Vec::from_iter(array.rows.iter().map(|row| origin(item.part(row))));
+                self.pending = self.runs_of_array(item, (&decoder.take()?, &origins), faults);
+                self.next += 1;
+                return self.decode(decoder, rows_max);
+            }
+            let fault = match item.place.is_empty() {
+                true => Some((BAD_RECORD, "the record is empty".to_owned())),
+                false => faults.pop().map(|fault| (fault.code, fault.message)),
             };
+            let whole = 0..item.message.value.len();
             // The item that ends a run is decoded again for the next one.
-            match fault {
-                Some(fault) if of_rows.is_empty() => bad.push(self.bad_record(item, fault)),
-                None if bad.is_empty() => of_rows.resize(decoder.rows(), self.next),
+            match (fault, array) {
+                (Some(fault), _) if of_rows.is_empty() => bad.push(self.bad_record(item, whole, fault)),
+                (None, None) if bad.is_empty() => of_rows.resize(decoder.rows(), origin(whole)),
+                (None, Some(array)) if bad.is_empty() => {
+                    of_rows.extend(array.rows.iter().map(|row| origin(item.part(row))));
+                }
                 _ => break,
             }
             self.next += 1;
@@ -114,9 +154,41 @@ impl Page {
                 break;
             }
         }
-        let (rows, last) = (decoder.take()?, &self.items[self.next - 1]);
+        let (rows, last) = (decoder.take()?.slice(0, of_rows.len()), &self.items[self.next - 1]);
         let decoded = if of_rows.is_empty() { Decoded::Bad(bad) } else { Decoded::Rows(rows, of_rows) };
         Ok((decoded, self.records[last.record].after(last.number)))
+    }
+
+    /// The runs of rows and of bad records in an array that were not emitted before. There is at least one.
+    fn runs_of_array(
+        &self,
+        item: &Item,
+        (rows, origins): (&RecordBatch, &[RowOrigin]),
+        faults: Vec<BadText>,
+    ) -> VecDeque<(Decoded, Cursor)> {
+        let record = &self.records[item.record];
+        let rows_before = |start: usize| origins.partition_point(|origin| origin.text.start < start);
+        let run_of_rows = |run: Range<usize>| {
+            let after = record.within(item.number, origins[run.clone()].last()?.text.end as u32);
+            Some((Decoded::Rows(rows.slice(run.start, run.len()), origins[run].to_vec()), after))
+        };
+        let mut runs = VecDeque::new();
+        let mut first = rows_before(item.emitted_bytes);
+        for fault in faults {
+            let text = item.part(&(fault.position.at..fault.position.at + fault.len));
+            if text.start >= item.emitted_bytes {
+                let end = rows_before(text.start);
+                runs.extend(run_of_rows(first..end));
+                first = end;
+                let after = record.within(item.number, text.end as u32);
+                let bad = self.bad_record(item, text, (fault.code, fault.message));
+                runs.push_back((Decoded::Bad(vec![bad]), after));
+            }
+        }
+        runs.extend(run_of_rows(first..origins.len()));
+        let last = runs.pop_back().map_or(Decoded::Bad(Vec::new()), |(decoded, _)| decoded);
+        runs.push_back((last, record.after(item.number)));
+        runs
     }
 
     /// Dead letters are told apart by this and a position, which a sequence number is too long for.
@@ -124,37 +196,37 @@ impl Page {
         [&self.stream, &self.shard, self.records[item.record].sequence.as_str()].join("/")
     }
 
-    fn bad_record(&self, item: &Item, fault: (&'static str, String)) -> BadRecord {
+    fn bad_record(&self, item: &Item, text: Range<usize>, fault: (&'static str, String)) -> BadRecord {
         let (source, position) = (Some(self.source(item)), Some(item.number.into()));
-        BadRecord { source, position, ..BadRecord::of_row(fault, Some(&item.message.value), None) }
+        BadRecord { source, position, ..BadRecord::of_row(fault, Some(&item.message.value[text]), None) }
     }
 
-    pub fn provenance(&self, of_rows: &[usize]) -> Provenance {
-        let items = of_rows.iter().map(|index| &self.items[*index]);
-        let bytes = items.clone().map(|item| item.message.value.len()).sum();
+    pub fn provenance(&self, of_rows: &[RowOrigin]) -> Provenance {
+        let bytes = of_rows.iter().map(|origin| origin.text.len()).sum();
         let mut records = ProvenanceBuilder::with_capacity(of_rows.len(), bytes);
-        for item in items {
-            let (source, original) = (&self.source(item), Some(&item.message.value[..]));
+        for origin in of_rows {
+            let item = &self.items[origin.item];
+            let (source, original) = (&self.source(item), Some(&item.message.value[origin.text.clone()]));
             records.push(Some(SourceRecord { source, position: item.number.into(), original }));
         }
         records.finish()
     }
 
-    pub fn arrival_times(&self, of_rows: &[usize]) -> ArrivalTimes {
-        let records = of_rows.iter().map(|index| &self.records[self.items[*index].record]);
+    pub fn arrival_times(&self, of_rows: &[RowOrigin]) -> ArrivalTimes {
+        let records = of_rows.iter().map(|origin| &self.records[self.items[origin.item].record]);
         ArrivalTimes::Each(records.map(|record| record.arrival_ms().saturating_mul(1000)).collect())
     }
 
     pub fn with_metadata(
         &self,
         rows: RecordBatch,
-        of_rows: &[usize],
+        of_rows: &[RowOrigin],
         settings: &SourceSettings,
     ) -> Result<RecordBatch> {
         fn texts<'t>(values: impl Iterator<Item = &'t str>) -> ArrayRef {
             Arc::new(StringArray::from_iter_values(values))
         }
-        let items = || of_rows.iter().map(|index| &self.items[*index]);
+        let items = || of_rows.iter().map(|origin| &self.items[origin.item]);
         let records = || items().map(|item| &self.records[item.record]);
         let mut columns = rows.columns().to_vec();
         columns.extend(settings.metadata.iter().map(|field| match field {

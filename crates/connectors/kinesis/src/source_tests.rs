@@ -129,6 +129,29 @@ async fn source_keeps_the_contract() {
 }
 
 #[tokio::test]
+async fn items_of_arrays_come_once_wherever_a_job_is_restored() {
+    let json =
+        [("format", "json"), ("schema", "k STRING; n INT"), ("poll_interval", "0 ms"), ("end", "latest")];
+    let (model, settings) = Model::start(1, &json).await;
+    let mixed = r#"[{"n":"x"},{"n":3},{"n":4},7,{"n":5}]"#;
+    for value in [r#"[{"n":1}, {"n":2}]"#, "[]", mixed, "[", r#"[{"n":6},{"n":"y"}]"#, r#"{"n":7}"#] {
+        model.lock().put("a", value);
+    }
+    let splits = enumerate(&settings).await;
+    let attempts =
+        [3, 1, 2, 1, 1, 3, 1].map(|batch_rows| ReadAttempt { parallelism: 1, batch_rows, events: 1 });
+    let output = check(&KinesisSource, &settings, splits, None, &attempts).await;
+    assert_eq!(
+        Vec::from_iter(output.rows.into_values().flatten()),
+        [",1", ",2", ",3", ",4", ",5", ",6", ",7"]
+    );
+    let bad = BTreeSet::from_iter(output.bad.iter().filter_map(|bad| bad.original.as_deref()));
+    assert_eq!(bad, BTreeSet::from([r#"{"n":"x"}"#, "7", "[", r#"{"n":"y"}"#]));
+    let fourth = output.records.into_values().flatten().nth(3).flatten();
+    assert_eq!(fourth, Some((0, Some(br#"{"n":4}"#.to_vec()))));
+}
+
+#[tokio::test]
 async fn parents_hold_the_watermark_until_their_child_does() {
     let (model, settings) = Model::start(2, &CSV).await;
     (0..20).for_each(|n| model.lock().put("b", format!("b,{n}")));

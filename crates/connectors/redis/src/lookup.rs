@@ -339,6 +339,7 @@ impl LookupTable for RedisTable {
         names.iter_mut().enumerate().for_each(|(row, name)| self.template.write(&texts, row, name));
         let values = self.values_of(&texts, &names).await?;
         let mut decoder = json::Decoder::new(Arc::clone(&self.values), VALUE_BYTES_MAX)?;
+        decoder.refuse_arrays();
         let (mut parts, mut counts, mut bad) = (Vec::new(), Vec::with_capacity(names.len()), Vec::new());
         for (name, value) in names.iter().zip(values) {
             let has_row = self.decode(name, value, &mut decoder)?.map_err(|record| bad.push(record));

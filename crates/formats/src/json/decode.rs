@@ -2,7 +2,7 @@
 //! reads JSON.
 //!
 //! Fields are found by [their order](super::field_order). Values are parsed directly into typed columns.
-//! Lines that are [alike] are read many at a time.
+//! Lines that are [alike] are read many at a time. A line may also be one of the [arrays] of objects.
 //!
 //! A line that does not match the schema is a bad record; its values are removed, and other lines are not
 //! affected. The rules:
@@ -29,9 +29,10 @@ use super::scan::{
 use crate::column::{ColumnBuilder, ListBuilder, RowBuilder};
 use crate::convert::{Conversion, read_time, whole_part};
 use crate::notation::ColumnNotation;
-use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
+use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, DecodedArray, text, too_long};
 
 mod alike;
+mod arrays;
 mod saved;
 mod usual;
 
@@ -69,6 +70,8 @@ pub struct Decoder {
     notations: Vec<ColumnNotation>,
     has_patterns: bool,
     has_spread_values: bool,
+    refuses_arrays: bool,
+    arrays: Vec<DecodedArray>,
 }
 
 impl Decoder {
@@ -102,6 +105,8 @@ impl Decoder {
             notations: Vec::new(),
             has_patterns: false,
             has_spread_values: false,
+            refuses_arrays: false,
+            arrays: Vec::new(),
         })
     }
 
@@ -257,6 +262,7 @@ impl Decode for Decoder {
         rows_max: usize,
         bad: &mut Vec<BadText>,
     ) -> Result<()> {
+        self.arrays.clear();
         if self.has_spread_values {
             self.spread_values(block, position, rows_max, bad);
             return Ok(());
@@ -271,23 +277,34 @@ impl Decode for Decoder {
         {
             let rest = &block[position.at..];
             let len = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
-            // Few lines are blank, and the first byte usually says so.
-            let is_blank = byte(rest, 0) != b'{' && byte(rest, skip_space(rest, 0)) == b'\n';
+            // Few lines are blank or arrays, and the first byte usually says so.
+            let is_object = byte(rest, 0) == b'{' || self.is_one_record(rest, len);
             if position.at + len > looked_until {
                 looked_until = position.at + len.max(look_bytes).min(rest.len());
                 is_ascii = block[position.at..looked_until].is_ascii();
             }
             let rows_before = self.rows;
-            if !is_blank {
+            if is_object {
                 bad.extend(self.line(rest, len, *position, is_ascii));
+            } else {
+                self.array(&rest[..len], *position, is_ascii, bad);
             }
             position.at += (len + 1).min(rest.len());
             position.lines += 1;
-            if self.rows > rows_before && self.rows < rows_max && !self.has_patterns && self.tries.is_due() {
+            let was_good = is_object && self.rows > rows_before;
+            if was_good && self.rows < rows_max && !self.has_patterns && self.tries.is_due() {
                 self.alike_lines(block, position, rows_max);
             }
         }
         Ok(())
+    }
+
+    fn arrays(&self) -> &[DecodedArray] {
+        &self.arrays
+    }
+
+    fn refuse_arrays(&mut self) {
+        self.refuses_arrays = true;
     }
 
     fn rows(&self) -> usize {

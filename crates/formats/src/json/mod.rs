@@ -1,5 +1,5 @@
-//! JSON lines: one object per line. `decode.rs` reads them into columns with the scanner in `scan.rs`, and
-//! `encode.rs` writes them. `changes` reads and writes changes, which come in an envelope.
+//! JSON lines: one object, or one array of objects, per line. `decode.rs` reads them into columns with the
+//! scanner in `scan.rs`, and `encode.rs` writes them. `changes` reads and writes changes, in their envelopes.
 //! `values.rs` finds the records of files that do not have one per line.
 
 mod changes;

@@ -379,6 +379,7 @@ proptest! {
         line[index] = byte;
         line.splice(index..index, other.bytes());
         line.retain(|byte| *byte != b'\n');
+        prop_assume!(!line.trim_ascii_start().starts_with(b"["));
         let (batches, bad) = decode(&schema(&[]), &line, 10);
         let accepted = batches.iter().map(RecordBatch::num_rows).sum::<usize>();
         let is_blank = line.iter().all(|byte| b" \t\r".contains(byte));
@@ -400,6 +401,7 @@ proptest! {
         let mut line = Value::Object(row).to_string().into_bytes();
         let index = at.index(line.len());
         line.splice(index..index + 1, bytes.into_iter().filter(|byte| *byte != b'\n'));
+        prop_assume!(!line.trim_ascii_start().starts_with(b"["));
         let text = [good.as_bytes(), b"\n", &line, b"\n", good.as_bytes()].concat();
         let (batches, bad) = decode(&schema(&WIDE), &text, 10);
         let encoded = encode(&batches);

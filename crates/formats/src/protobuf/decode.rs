@@ -174,12 +174,26 @@ impl FieldPlan {
         Ok(())
     }
 
+    /// Returns whether it has a default that the column can hold. An empty text is no date, for one.
+    fn push_default(&self, (column, rows): (&mut ColumnBuilder, usize)) -> bool {
+        let Some(default) = &self.default else { return false };
+        let mut input = Input::new(default);
+        let read = input.varint().and_then(|key| self.read(key & 7, &mut input, (&mut *column, rows)));
+        if read.is_err() {
+            column.truncate(rows);
+        }
+        read.is_ok()
+    }
+
     /// Completes the value at the end of the message.
     fn end(&self, (column, rows): (&mut ColumnBuilder, usize)) -> Read<()> {
         match column {
             ColumnBuilder::List(lists) if self.is_repeated => lists.close(),
             column if column.len() > rows => {}
             column if self.can_be_absent => {
+                if self.push_default((&mut *column, rows)) {
+                    return Ok(());
+                }
                 if self.is_required {
                     return Err("the field is missing and the column is NOT NULL".to_owned());
                 }

@@ -6,68 +6,17 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
-use prost_reflect::MessageDescriptor;
-use weir_core::Settings;
 use weir_operator_api::{BadRecord, OperatorError, Result};
 
+use super::MessageType;
 use super::decode::Input;
 use super::encode::{ProtobufEncoder, with_varint_length};
 use super::resolve::MessagePlan;
-use super::{FILE, compiled};
 use crate::messages::EncodeMessages;
-use crate::registry::{RegisteredSchema, SchemaKind};
 use crate::rows::RowsBuilder;
 use crate::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition, Encode};
 
-const DAMAGED: &str = "bad-record-protobuf";
-
-/// The type of the messages of a file.
-#[derive(Clone, Debug, PartialEq)]
-pub struct MessageType(MessageDescriptor);
-
-impl MessageType {
-    /// Reads the settings `proto` and `message`; `None` after recording problems.
-    pub fn read(settings: &Settings<'_>) -> Option<MessageType> {
-        let (text, name) = (settings.text("proto"), settings.text("message"));
-        let Some(text) = text else {
-            settings.problem("proto", "is missing: expected the text of the .proto file with the messages");
-            return None;
-        };
-        let schema = RegisteredSchema { kind: SchemaKind::Protobuf, text, references: Vec::new() };
-        let pool = compiled(&schema).map_err(|reason| settings.problem("proto", reason)).ok()?;
-        let types: Vec<_> = pool.get_file_by_name(FILE)?.messages().collect();
-        let is_meant = |found: &&MessageDescriptor| {
-            name.as_deref().is_none_or(|name| name == found.name() || name == found.full_name())
-        };
-        let found = types.iter().find(is_meant).cloned();
-        if found.is_none() {
-            let names: Vec<_> = types.iter().map(MessageDescriptor::name).collect();
-            settings
-                .problem("message", format!("expected one of the messages of 'proto': {}", names.join(", ")));
-        }
-        found.map(MessageType)
-    }
-
-    /// Why these columns cannot be read from such messages, if they cannot.
-    pub fn unreadable(&self, columns: &Schema) -> Option<String> {
-        self.plan(columns).err()
-    }
-
-    /// Why these columns cannot be written as such messages, if they cannot.
-    pub fn unwritable(&self, columns: &Schema) -> Option<String> {
-        ProtobufEncoder::of_type(&self.0, columns).err()
-    }
-
-    /// Unlike a registry's, this type never changes: a column without a field is a mistake.
-    fn plan(&self, columns: &Schema) -> Result<MessagePlan, String> {
-        let columns: Vec<_> = columns.fields().iter().map(AsRef::as_ref).collect();
-        if let Some(column) = columns.iter().find(|column| self.0.get_field_by_name(column.name()).is_none())
-        {
-            return Err(format!("the message {} has no field '{}'", self.0.name(), column.name()));
-        }
-        MessagePlan::new(&self.0, (&columns, &[]), &mut Vec::new())
-    }
-}
+pub(super) const DAMAGED: &str = "bad-record-protobuf";
 
 /// The first message of some bytes and where it ends; `None` if it is not whole.
 fn first_message(bytes: &[u8]) -> Option<(&[u8], usize)> {
@@ -97,7 +46,7 @@ impl DelimitedDecoder {
     ///
     /// **Errors**: internal: columns that were not refused.
     pub fn new(of_type: &MessageType, columns: SchemaRef) -> Result<Self> {
-        let plan = of_type.plan(&columns).map_err(OperatorError::internal)?;
+        let plan = of_type.plan(&columns, &mut Vec::new()).map_err(OperatorError::internal)?;
         Ok(DelimitedDecoder { plan, rows: RowsBuilder::new(Arc::clone(&columns))? })
     }
 }
@@ -155,8 +104,7 @@ impl DelimitedEncoder {
     ///
     /// **Errors**: internal: columns that were not refused.
     pub fn new(of_type: &MessageType, columns: &Schema) -> Result<Self> {
-        let encoder = ProtobufEncoder::of_type(&of_type.0, columns).map_err(OperatorError::internal)?;
-        Ok(DelimitedEncoder { encoder, refused: Vec::new() })
+        Ok(DelimitedEncoder { encoder: of_type.encoder(columns)?, refused: Vec::new() })
     }
 }
 

@@ -7,16 +7,22 @@
 //! decode    bytes -> values of columns
 //! encode    rows -> bytes, and the schema for them
 //! known     imports that registries have built in
+//! carried   a .proto file or descriptor set -> the setting in which a job carries it
+//! named     settings -> the message type, where no registry has it
+//! plain     records that are bare messages
 //! delimited files of messages
 //! ```
 //! **Source**: <https://protobuf.dev/programming-guides/encoding/>, and for what comes before a message
 //! <https://docs.confluent.io/platform/current/schema-registry/fundamentals/serdes-develop/>
 
+mod carried;
 mod decode;
 pub mod delimited;
 mod encode;
 mod fields;
 mod known;
+mod named;
+pub(crate) mod plain;
 mod resolve;
 
 use arrow_schema::SchemaRef;
@@ -31,7 +37,9 @@ use crate::column::ColumnBuilder;
 use crate::registry::changes::WrittenFields;
 use crate::registry::{ColumnPath, ID_BYTES, RegisteredSchema, SchemaKind, WriterFormat};
 use crate::rows::ValueFault;
+pub(crate) use carried::embed_file;
 pub use encode::{ProtobufEncoder, refusal};
+pub use named::MessageType;
 use resolve::MessagePlan;
 
 /// The name of a schema's own file; it can be no import.
@@ -217,5 +225,7 @@ impl FileResolver for Sources {
 
 #[cfg(test)]
 mod encode_tests;
+#[cfg(test)]
+mod plain_tests;
 #[cfg(test)]
 mod tests;

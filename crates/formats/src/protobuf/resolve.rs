@@ -2,7 +2,8 @@
 //! number.
 
 use arrow_schema::{DataType, Field};
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use prost_reflect::prost::Message;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 
 use crate::registry::ColumnPath;
 
@@ -25,6 +26,8 @@ pub(super) struct FieldPlan {
     /// Whether a message says that the field has no value. Otherwise it has its default then.
     pub(super) can_be_absent: bool,
     pub(super) is_required: bool,
+    /// The field as it would be written with its default, if that takes the place of null.
+    pub(super) default: Option<Vec<u8>>,
 }
 
 /// How to read a value.
@@ -110,10 +113,26 @@ impl MessagePlan {
                 is_repeated,
                 can_be_absent: field.supports_presence(),
                 is_required: !column.is_nullable(),
+                default: None,
             });
         }
         fields.sort_by_key(|field| field.number);
         Ok(MessagePlan { fields, absent, rivals })
+    }
+
+    /// Gives the absent fields of this type their defaults, also within rows.
+    pub(super) fn use_defaults(&mut self, message: &MessageDescriptor) {
+        for plan in &mut self.fields {
+            let Some(field) = message.get_field(plan.number) else { continue };
+            if let (Reading::Message(inner), Kind::Message(of_type)) = (&mut plan.reading, field.kind()) {
+                inner.use_defaults(&of_type);
+            }
+            if plan.can_be_absent {
+                let mut alone = DynamicMessage::new(message.clone());
+                let is_set = alone.try_set_field(&field, Value::default_value_for_field(&field)).is_ok();
+                plan.default = is_set.then(|| alone.encode_to_vec());
+            }
+        }
     }
 
     /// A column that may not be null and has no field.

@@ -238,7 +238,7 @@ SET 'execution.detached' = 'false'; SET 'execution.checkpointing.write-buffer' =
 CREATE TABLE twice (n INT) WITH ('connector' = 'print', 'connector' = 'blackhole'); SHOW CREATE TABLE twice"
         ),
         expect![[r#"
-            warning: line 1, column 74: no query can use table 'far', 'format': expected one of json, csv, raw, avro, parquet, debezium-json, canal-json, maxwell-json, debezium-avro
+            warning: line 1, column 74: no query can use table 'far', 'format': expected one of json, csv, raw, avro, protobuf, parquet, debezium-json, canal-json, maxwell-json, debezium-avro
             warning: line 3, column 5: 'execution.detached' has no effect: there is no such key; docs/sql/tables.md lists them
             warning: line 3, column 41: 'execution.checkpointing.write-buffer' has no effect: there is no such key; docs/sql/tables.md lists them
             warning: line 4, column 34: the option 'connector' is given again, and the last value counts
@@ -256,7 +256,7 @@ CREATE TABLE twice (n INT) WITH ('connector' = 'print', 'connector' = 'blackhole
 SET 'table.exec.state.tll' = '1 h'; SET 'execution.savepoint.pth' = '/s'; SET 'state.checkpoint.dir' = '/c';"
         ),
         expect![[r#"
-            line 1, column 74: table 'far', 'format': expected one of json, csv, raw, avro, parquet, debezium-json, canal-json, maxwell-json, debezium-avro
+            line 1, column 74: table 'far', 'format': expected one of json, csv, raw, avro, protobuf, parquet, debezium-json, canal-json, maxwell-json, debezium-avro
             line 3, column 41: there is no key 'execution.savepoint.pth'; docs/sql/tables.md lists them (did you mean 'execution.savepoint.path'?)
         "#]],
     );
