@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 import re
 import socket
 import socketserver
@@ -46,26 +47,34 @@ def running(command: list[str], **options: Any) -> Iterator["subprocess.Popen[by
 class Cluster:
     """A coordinator and a worker for one job. They end with `stack`."""
 
-    def __init__(self, binary: Path, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, binary: Path, directory: Path, stack: ExitStack, memory: str | None = None) -> None:
         self.binary, self.directory = str(binary), directory
         self.address, self.http, self.worker_http = (f"{HOST}:{free_port()}" for _ in range(3))
         # When each id was first printed.
         self.printed: dict[bytes, float] = {}
+        self.process_ids: list[int] = []
+        limit = ["--memory", memory] if memory else []
         log = stack.enter_context((directory / "cluster.log").open("wb"))
         for role, options in (
             ("coordinator", ["--listen", self.address, "--http", self.http]),
-            ("worker", ["--coordinator", self.address, "--http", self.worker_http, "--slots", str(PARTITIONS)]),
+            ("worker", ["--coordinator", self.address, "--http", self.worker_http, "--slots", str(PARTITIONS), *limit]),
         ):
             command = [self.binary, role, *options, "--allow-python", "--data-dir", str(directory / role)]
             process = stack.enter_context(running(command, stdout=subprocess.PIPE, stderr=log))
+            self.process_ids.append(process.pid)
             Thread(target=self.listen, args=[process.stdout], daemon=True).start()
         until("the worker registers", lambda: self.metric("weir_coordinator_taskSlotsTotal") > 0)
 
     def listen(self, output: IO[bytes]) -> None:
         with suppress(ValueError):
             for line in output:
-                if row := re.search(rb"\+I\[(\d+)", line):
+                if row := re.search(rb"\+[IU]\[(\d+)", line):
                     self.printed.setdefault(row[1], time.monotonic())
+
+    def cpu_s(self) -> float:
+        """The CPU time of both processes so far."""
+        records = (Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.process_ids)
+        return sum(int(fields[11]) + int(fields[12]) for fields in records) / os.sysconf("SC_CLK_TCK")
 
     def weir(self, verb: str, *arguments: str) -> str:
         command = [self.binary, verb, "-m", self.address, *arguments]
