@@ -142,6 +142,18 @@
     $BLOCK
 - {page: docs/reference/configuration.md, begins: "config:", within: *job}
 - page: docs/jobs/rules.md
+  begins: "id: pair-volume"
+  within: |
+    - {uid: transfers, kind: datagen, schema: [payer STRING, payee STRING, amount DOUBLE, at TIMESTAMP]}
+    - {uid: dated, kind: watermark, input: transfers, column: at}
+    - uid: decide
+      kind: rules
+      input: dated
+      partition: payer
+      history: 7 d
+      rules:
+        - $BLOCK
+- page: docs/jobs/rules.md
   begins: "id: card-testing"
   within: |
     - uid: decide
@@ -179,6 +191,7 @@
 # No script and no job.
 - {page: docs/errors/bad-record-time.md, begins: event_time AS, fragment: a wrong column beside the right one}
 - {page: docs/internals/testing.md, begins: "about:", fragment: a scenario of make chaos}
+- {page: docs/jobs/testing.md, begins: "job:", fragment: a file of weir test}
 - {page: docs/operating/lineage.md, begins: "lineage:", fragment: values of the Helm chart}
 - {page: docs/reference/flink-clients.md, begins: "# ~/.dbt", fragment: a profile of dbt}
 - {page: docs/reference/flink-clients.md, begins: "-- models/", fragment: a template of dbt}

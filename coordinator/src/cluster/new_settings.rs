@@ -18,6 +18,7 @@ const NEW_SETTINGS: &SettingsByKind = &[
     ("over", &["allowed_lateness"]),
     ("pattern", &["allowed_lateness"]),
     ("first_by_key", &["allowed_lateness"]),
+    ("rules", &["history", "history_columns", "rules.aggregates"]),
     ("append_only", &["*"]),
     ("reconcile", &["*"]),
     ("jdbc_source", &["char_padding", "compared_columns"]),
@@ -25,12 +26,24 @@ const NEW_SETTINGS: &SettingsByKind = &[
     ("postgres_cdc_source", &["char_padding", "compared_columns", "key_by_table", "unique_keys"]),
     ("mysql_cdc_source", &["strict_booleans", "strict_booleans_by_default", "json_geometries"]),
     ("mysql_cdc_source", &["key_by_table", "unique_keys", "start_file", "start_offset"]),
+    ("mqtt_source", &["*"]),
+    ("mqtt", &["*"]),
     ("live", &["keep"]),
+    ("push_source", &["*"]),
+    ("reply_sink", &["*"]),
     ("file_source", &["usual_nulls"]),
     ("file", &["usual_nulls"]),
     ("file_sink", &["partitioned_if_new", "stays_flat", "commit_policies", "success_file", "commit_trigger"]),
     ("file_sink", &["commit_delay", "partition_time", "partition_time_format", "partition_time_zone"]),
     ("file_sink", &["roll_at_checkpoints", "roll_idle", "parquet_compression"]),
+    ("protobuf", &["proto_file", "descriptor_set", "read_defaults"]),
+    ("file_source", &["descriptor_set", "read_defaults"]),
+    ("file", &["descriptor_set", "read_defaults"]),
+    ("file_sink", &["descriptor_set"]),
+    ("kafka_source", &["proto", "descriptor_set"]),
+    ("kafka_sink", &["proto", "descriptor_set"]),
+    ("kinesis_source", &["proto", "descriptor_set"]),
+    ("kinesis_sink", &["proto", "descriptor_set"]),
     ("kafka_sink", &["fixed_partitions"]),
     ("kafka_source", &["commit_offsets"]),
     ("kafka_sink", &["transactional_id_prefix", "ignore_id_prefix", "earlier_id_prefix"]),
@@ -107,11 +120,20 @@ fn calls_new_function(value: &Value) -> bool {
     }
 }
 
+/// Whether an `over` has a frame with two ends, which 0.2 takes only with `emit: at_end`.
+fn has_new_frame(kind: &str, settings: &BTreeMap<String, Value>) -> bool {
+    let Some(Value::List(calls)) = settings.get("calls") else { return false };
+    let mut fields = calls.iter().filter_map(Value::as_map).flat_map(BTreeMap::values);
+    kind == "over"
+        && settings.get("emit").and_then(Value::as_text) != Some("at_end")
+        && fields.any(|field| matches!(field, Value::List(_)))
+}
+
 fn listed_settings(list: &SettingsByKind, kind: &str, settings: &BTreeMap<String, Value>) -> Vec<String> {
     if is_listed(list, kind, "*") {
         return vec!["kind".to_owned()];
     }
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(has_new_frame(kind, settings).then(|| "calls".to_owned()));
     for (name, value) in settings {
         let is_listed_value = |text| is_listed(list, kind, &format!("{name}={text}"));
         let is_new = is_listed(list, kind, name) || value.as_text().is_some_and(is_listed_value);
@@ -200,6 +222,19 @@ mod tests {
         assert_eq!(found("file_source", Value::List(vec!["/in".into(), azure.into()])), ["path"]);
         assert!(found("file_sink", "s3://bucket/out".into()).is_empty());
         assert!(found("own_sink", "gs://bucket/out".into()).is_empty());
+    }
+
+    #[test]
+    fn frame_with_two_ends_is_new_on_a_stream() {
+        let found = |emit: &str, rows: Value| {
+            let calls = Value::List(vec![Value::from([("rows", rows)])]);
+            let settings = BTreeMap::from([("emit".to_owned(), emit.into()), ("calls".to_owned(), calls)]);
+            listed_settings(&[], "over", &settings)
+        };
+        let ends = || Value::List(vec![Value::Integer(-3), Value::Integer(-1)]);
+        assert_eq!(found("final", ends()), ["calls"]);
+        assert!(found("at_end", ends()).is_empty());
+        assert!(found("final", Value::Integer(3)).is_empty());
     }
 
     #[test]

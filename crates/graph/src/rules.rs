@@ -17,10 +17,12 @@ use weir_core::{OutputTag, Settings, Value, VertexId, metric};
 use crate::geofence::{FENCES_CHECK, GEOFENCE, WAIT_FOR_FENCES};
 use crate::plan::{JobPlan, PlannedOperator, PlannedRole};
 
+mod aggregate;
 mod book;
 mod pattern;
 pub(crate) mod rule;
 
+pub use aggregate::{AggregateOf, BoundAggregate, EventHistory, RuleAggregate, with_aggregates};
 pub use book::{Addition, Book, RuleBook, Span, Version};
 pub use pattern::{BoundPattern, RulePattern};
 pub use rule::{Mode, Rule};
@@ -55,8 +57,10 @@ const TIME_PER_ROW_DEFAULT_US: i64 = 50;
 pub struct Rules {
     /// The rules that are there from the first event on.
     pub initial: Vec<Rule>,
-    /// The key of rules that are patterns. Without columns no rule can be one.
+    /// The key of patterns and of the history. Without columns there are neither.
     pub partition: Vec<String>,
+    /// Without it no rule can have aggregates.
+    pub history: Option<EventHistory>,
     /// What a decision may say, from the mildest to the most severe. Never empty.
     pub actions: Vec<String>,
     /// Whether new rules wait for the next barrier.
@@ -74,6 +78,7 @@ impl Rules {
         let mut rules = Rules {
             initial: Vec::new(),
             partition: crate::descriptor::columns(settings, "partition", false),
+            history: EventHistory::read(settings),
             actions: actions.unwrap_or_else(|| ACTIONS_DEFAULT.map(str::to_owned).to_vec()),
             switches_at_barrier: switches_at_barrier(settings),
             failure_rate_max: settings.number("max_failure_rate", 0.0..=1.0).unwrap_or(FAILURE_RATE_DEFAULT),

@@ -26,6 +26,7 @@ use crate::descriptor::{OperatorKind, WindowAggregate, WindowTopN};
 use crate::join::is_hidden;
 use crate::notation::{self, Notation};
 use crate::plan::{JobPlan, Phase, PlannedOperator, PlannedRole};
+use crate::rules::Rules;
 use crate::window::WindowSpec;
 
 mod aggregates;
@@ -199,9 +200,7 @@ impl Changes<'_> {
             }
             (Over(was), Over(is)) => self.over((was, is), first, catalog),
             (Pattern(was), Pattern(is)) => self.pattern((was, is), first, catalog),
-            (Rules(was), Rules(is)) if !was.partition.is_empty() => {
-                self.keys("partition", (&was.partition, &is.partition), first);
-            }
+            (Rules(was), Rules(is)) if !was.partition.is_empty() => self.rules((was, is), first),
             (Geofence(was), Geofence(is)) => self.keys("key", (&was.key, &is.key), first),
             (Process(was), Process(is)) => self.process((was, is), first),
             (Quality(was), Quality(is)) => {
@@ -218,11 +217,20 @@ impl Changes<'_> {
                 self.duration("allowed_lateness", was.allowed_lateness, is.allowed_lateness);
                 self.rows_by_key((&was.key, &is.key), first);
             }
+            (KeptIds(was), KeptIds(is)) => self.keys("id", (&was.key(0), &is.key(0)), first),
             (LastRows(was), LastRows(is)) => self.rows_by_key((&was.key, &is.key), first),
             (Changelog(was), Changelog(is)) => self.rows_by_key((&was.key, &is.key), first),
             (NewestRows(was), NewestRows(is)) => self.rows_by_key((&was.key, &is.key), first),
             _ => {}
         }
+    }
+
+    /// Columns of the history may come and go. Those that stay must hold what is kept.
+    fn rules(&mut self, (was, is): (&Rules, &Rules), (old, new): (&Schema, &Schema)) {
+        self.keys("partition", (&was.partition, &is.partition), (old, new));
+        let (Some(was), Some(is)) = (&was.history, &is.history) else { return };
+        let (old, new) = (was.schema(old), is.schema(new));
+        new.fields().iter().for_each(|field| self.column("history_columns", field.name(), (&old, &new)));
     }
 
     fn rows_by_key(&mut self, keys: (&[String], &[String]), schemas: (&Schema, &Schema)) {

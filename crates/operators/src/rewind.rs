@@ -18,11 +18,14 @@ use weir_core::batch::{event_time_index, is_changing};
 use weir_expr::order_item;
 use weir_graph::descriptor::LastByKey;
 use weir_graph::over::{Frame, Over};
+use weir_graph::rules::RULES;
 use weir_graph::window_schema::WINDOW_END;
 use weir_graph::{OperatorKind, PlannedOperator};
 use weir_operator_api::Result;
 use weir_state::expiry::TOUCHED;
 use weir_state::{StateScope, StateTable};
+
+use crate::over::{frame_column, gap_column};
 
 /// The date of a key that was dated in the future. Every row is newer.
 pub(crate) const REWOUND: i64 = EventTime::SANE_MIN.0;
@@ -43,7 +46,7 @@ const CLOCKS: &[(&str, &str)] = &[
 /// The rewind of one operator.
 pub struct Rewind {
     latest: EventTime,
-    dated_keys: Option<DatedKeys>,
+    dated_keys: Vec<DatedKeys>,
 }
 
 /// The keyed tables of an operator in which a time in the future harms later rows of the key.
@@ -66,7 +69,8 @@ enum ResetValue {
 impl Rewind {
     /// Forgets the times after `latest`.
     pub fn new(planned: &PlannedOperator, latest: EventTime) -> Self {
-        Rewind { latest, dated_keys: DatedKeys::of(planned) }
+        let history = (planned.kind == RULES).then(|| DatedKeys::dropped(&[crate::rules::EVENTS]));
+        Rewind { latest, dated_keys: DatedKeys::of(planned).into_iter().chain(history).collect() }
     }
 
     /// Rewrites a table, or a part of one.
@@ -77,7 +81,7 @@ impl Rewind {
         if table.scope == StateScope::Shared {
             return forget_clocks(table, self.latest);
         }
-        let Some(keys) = self.dated_keys.as_ref().filter(|keys| keys.tables.contains(&&*table.name)) else {
+        let Some(keys) = self.dated_keys.iter().find(|keys| keys.tables.contains(&&*table.name)) else {
             return Ok(());
         };
         // What is taken whole cannot be rewritten. Its rows follow.
@@ -134,7 +138,8 @@ fn of_over(over: &Over, results: &[FieldRef]) -> DatedKeys {
     }
     let ranges =
         over.calls.iter().zip(results).filter(|(call, _)| matches!(call.frame, Frame::Range(Some(_))));
-    let ranges: Vec<String> = ranges.map(|(_, result)| format!("call.{}", result.name())).collect();
+    let ranges: Vec<String> =
+        ranges.flat_map(|(_, result)| [frame_column(result.name()), gap_column(result.name())]).collect();
     DatedKeys::reset(&["frames"], TOUCHED, move |field| match field.name().as_str() {
         TOUCHED => Some(ResetValue::Number(REWOUND)),
         _ => ranges.contains(field.name()).then_some(ResetValue::Empty),

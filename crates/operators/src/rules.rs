@@ -6,6 +6,10 @@
 //! condition  what a rule asks of single events
 //! matcher    a pattern: the partial matches of a key and its next event -> the next ones, and a match
 //! partials   the partial matches of all keys, as state
+//! history    the recent events of all keys, as state -> the aggregates of rules
+//!   events     those of one key
+//!   aggregate  what events bring to an aggregate, and its column
+//!   window     the events that an aggregate covers, with their totals; `float_sum` adds floats
 //! running    one version that runs: its figures, and when it is switched off
 //! decisions  what fired -> the columns of decisions and of the shadow output
 //! ```
@@ -26,20 +30,31 @@ use weir_operator_api::{BadRecord, Gauges, Operator, OperatorContext, Output, Pr
 use weir_state::layout::{Column, Layout};
 use weir_state::{FrozenTable, StateTable};
 
+mod aggregate;
 pub mod check;
 mod condition;
 mod decisions;
+mod events;
+mod float_sum;
+mod history;
 mod matcher;
 mod partials;
 mod running;
 pub mod sample;
+mod window;
 
 use crate::broadcast::Switch;
 use crate::forgotten::Forgotten;
 use crate::functions::functions;
+use aggregate::Computed;
 use decisions::Decisions;
+use history::History;
 use partials::Partials;
 use running::{Outcome, Running};
+
+/// The tables of the history: its events, and up to which time it has forgotten them.
+pub(crate) const EVENTS: &str = "events";
+pub(crate) const EVENTS_FORGOTTEN: &str = "events-forgotten";
 
 /// Rows times rules of one step. All rules may fire for all rows.
 const EVALUATIONS_AT_ONCE: usize = if cfg!(test) { 8 } else { 256 * 1024 };
@@ -50,7 +65,9 @@ const GAUGE_DELAY: Duration = Duration::from_millis(200);
 pub fn create(rules: &Rules, context: &OperatorContext) -> Result<Box<dyn Operator>> {
     let events = Arc::clone(&context.inputs[0]);
     let is_keyed = !rules.partition.is_empty();
+    let history = rules.history.as_ref().map(|history| History::new(history, &rules.partition, context));
     let mut operator = RulesOperator {
+        history: history.transpose()?,
         partials: is_keyed.then(|| Partials::new(&rules.partition, context)).transpose()?,
         forgotten: Forgotten::new(partials::EXPIRES_COLUMN, context),
         watermark: EventTime::MIN,
@@ -78,6 +95,8 @@ struct RulesOperator {
     /// Absent without a `partition`.
     partials: Option<Partials>,
     forgotten: Forgotten,
+    /// Absent without a `history`.
+    history: Option<History>,
     watermark: EventTime,
     /// Events of the current batch that have no decision yet.
     rest: Option<Batch>,
@@ -156,9 +175,10 @@ impl RulesOperator {
     /// What each version does for a batch.
     fn evaluate(&mut self, batch: &Batch) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::with_capacity(self.running.len());
-        for running in &mut self.running {
-            let was_off = running.off_reason().is_some();
-            outcomes.push(running.evaluate(batch, &self.settings, self.clock.as_ref()));
+        let were_off = Vec::from_iter(self.running.iter().map(|running| running.off_reason().is_some()));
+        let computed = self.compute_aggregates(batch)?;
+        for ((running, computed), was_off) in self.running.iter_mut().zip(computed).zip(were_off) {
+            outcomes.push(running.evaluate(batch, &computed, &self.settings, self.clock.as_ref()));
             self.letters.extend(if was_off { None } else { running.alarm() });
         }
         if let Some(partials) = &mut self.partials {
@@ -170,6 +190,17 @@ impl RulesOperator {
         Ok(outcomes)
     }
 
+    /// Adds a batch to the history. Returns the aggregates of each version for it.
+    fn compute_aggregates(&mut self, batch: &Batch) -> Result<Vec<Vec<Computed>>> {
+        let Some(history) = &mut self.history else { return Ok(vec![Vec::new(); self.running.len()]) };
+        // A very slow argument must not get to the history.
+        for running in self.running.iter_mut().filter(|running| !running.aggregates().is_empty()) {
+            running.try_on_few(&batch.records, &self.settings, self.clock.as_ref());
+        }
+        let aggregated = history.add(batch, self.running.iter().flat_map(Running::aggregates))?;
+        Ok(self.running.iter().map(|running| aggregated.of(running.aggregates())).collect())
+    }
+
     /// Forgets some keys. After the last it passes the watermark on.
     fn forget(&mut self, out: &mut dyn Output) -> Result<Progress> {
         if let Some(partials) = &mut self.partials {
@@ -177,6 +208,11 @@ impl RulesOperator {
             if partials.forget(self.watermark)? == Progress::More {
                 return Ok(Progress::More);
             }
+        }
+        if let Some(history) = &mut self.history
+            && history.forget(self.watermark)? == Progress::More
+        {
+            return Ok(Progress::More);
         }
         out.watermark(self.watermark);
         Ok(Progress::Done)
@@ -241,14 +277,19 @@ impl Operator for RulesOperator {
             .shared_table(vec![Arc::new(StringArray::from(texts)), Arc::new(StringArray::from(reasons))])?;
         let shared = [self.switch.kept.table()?, switched_off].map(FrozenTable::from);
         let keyed = self.partials.as_mut().map(Partials::freeze).transpose()?;
-        Ok(shared.into_iter().chain(keyed).chain(self.forgotten.freeze()?).collect())
+        let history = self.history.as_mut().map(History::freeze).transpose()?.unwrap_or_default();
+        Ok(shared.into_iter().chain(keyed).chain(self.forgotten.freeze()?).chain(history).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
+        self.history.as_mut().map_or(Ok(()), History::spill)?;
         self.partials.as_mut().map_or(Ok(()), Partials::spill)
     }
 
     fn spill_oldest(&mut self) -> Result<bool> {
+        if self.history.as_mut().map_or(Ok(false), History::spill_oldest)? {
+            return Ok(true);
+        }
         self.partials.as_mut().map_or(Ok(false), Partials::spill_oldest)
     }
 
@@ -256,7 +297,15 @@ impl Operator for RulesOperator {
         if self.partials.is_some() && EventTime::MIN < watermark && watermark < EventTime::MAX {
             self.forgotten.up_to(watermark.0);
         }
+        let tables = match &mut self.history {
+            Some(history) => history.sift(tables, watermark)?,
+            None => tables,
+        };
         let mut restored = self.forgotten.sift(tables)?;
+        match &mut self.history {
+            Some(history) => history.restore(&mut restored)?,
+            None => restored.drop_tables(|table| [EVENTS, EVENTS_FORGOTTEN].contains(&table)),
+        }
         if self.switch.restore(&mut restored)? {
             self.run_book();
         }
@@ -277,7 +326,8 @@ impl Operator for RulesOperator {
 
     fn state_bytes(&self) -> usize {
         let rule_bytes = self.switch.size_bytes() + self.running.len() * size_of::<Running>();
-        rule_bytes + self.partials.as_ref().map_or(0, Partials::size_bytes)
+        let history_bytes = self.history.as_ref().map_or(0, History::size_bytes);
+        rule_bytes + history_bytes + self.partials.as_ref().map_or(0, Partials::size_bytes)
     }
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {

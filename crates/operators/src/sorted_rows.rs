@@ -158,7 +158,7 @@ impl RowFormat {
 }
 
 /// `-0.0` ties with `0.0`, and every NaN is greater than all numbers.
-fn one_pattern_per_number(column: &ArrayRef) -> ArrayRef {
+pub(crate) fn one_pattern_per_number(column: &ArrayRef) -> ArrayRef {
     match column.data_type() {
         DataType::Float32 => {
             let one = |value: f32| if value.is_nan() { f32::NAN } else { value + 0.0 };

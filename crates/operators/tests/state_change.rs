@@ -297,6 +297,20 @@ fn rules_may_get_a_partition_and_then_keep_it() {
     assert_eq!(state_changes(&plan(columns, &by("k")), &without, &TestCatalog).len(), 1);
 }
 
+#[test]
+fn history_of_rules_may_change_but_not_the_types_of_its_columns() {
+    let rules =
+        |more: &str| format!("kind: rules, input: wm, partition: k, rules: [{{id: r, when: k > 1}}]{more}");
+    let (columns, all) = ("k INT, v INT", rules(", history: 1 min"));
+    let old = (columns, all.as_str(), ROWS);
+    taken(old, ("k BIGINT, v BIGINT, w STRING", &rules(", history: 1 h")));
+    taken(old, ("k INT, v STRING", &rules(", history: 1 s, history_columns: k")));
+    taken(old, ("k INT, v STRING", &rules("")));
+    let reason = "operator 'op', history_columns: the column 'v' is INT in state and STRING in the job, \
+                  which is neither the same nor wider";
+    refused(old, ("k INT, v STRING", &all), &[reason]);
+}
+
 const SUMS: &str = "name: j
 operators:
 - {uid: in, kind: rows, columns: 'k INT, v INT, w INT, t TIMESTAMP'}

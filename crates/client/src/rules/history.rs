@@ -115,7 +115,7 @@ impl History {
         let newest = self.newest(id)?;
         let off = self.again(newest, Mode::Off, format!("ends version {}", newest.version));
         // It must fit the job even if the rule no longer does.
-        Ok(vec![Rule { valid_from_us: None, action: None, pattern: None, ..off }])
+        Ok(vec![Rule { valid_from_us: None, action: None, pattern: None, aggregates: Vec::new(), ..off }])
     }
 }
 

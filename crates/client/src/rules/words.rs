@@ -13,6 +13,15 @@ pub fn condition(rule: &Rule) -> String {
         let when = if condition.is_empty() { condition } else { format!("; when {condition}") };
         condition = format!("pattern {text} within {within}{define}{when}");
     }
+    for (index, aggregate) in rule.aggregates.iter().enumerate() {
+        let key = if aggregate.key.is_empty() {
+            String::new()
+        } else {
+            format!(" by {}", aggregate.key.join(", "))
+        };
+        let start = if index == 0 { "; with" } else { ";" };
+        condition += &format!("{start} {}{key} over {}", filled(&aggregate.call), aggregate.window);
+    }
     let condition = condition.split_whitespace().collect::<Vec<_>>().join(" ");
     match rule.valid_from_text() {
         Some(from) => format!("from {from}: {condition}"),

@@ -7,7 +7,7 @@ use chrono::{DateTime, SecondsFormat};
 use weir_core::settings::nearest;
 use weir_core::{Problem, Settings, Value};
 
-use super::{RulePattern, Version};
+use super::{RuleAggregate, RulePattern, Version};
 use crate::document;
 
 /// The most bytes of an id, and of a rule as text or a condition with its parameters. That is less than other
@@ -55,6 +55,8 @@ pub struct Rule {
     pub when: String,
     /// With it the rule fires only for events at which a match ends.
     pub pattern: Option<RulePattern>,
+    /// What `when` can read of earlier events.
+    pub aggregates: Vec<RuleAggregate>,
     /// Numbers, texts, booleans, and lists of them.
     pub parameters: BTreeMap<String, Value>,
     /// What it asks for when it fires; the mildest action when absent.
@@ -127,6 +129,7 @@ impl Rule {
                 _ => settings.required_text("when"),
             },
             pattern,
+            aggregates: RuleAggregate::read_all(settings),
             parameters: parameters
                 .into_iter()
                 .flatten()
@@ -172,12 +175,14 @@ impl Rule {
 
     /// Its fields, as [`Rule::from_value`] reads them.
     pub fn to_value(&self) -> Value {
+        let aggregates = Vec::from_iter(self.aggregates.iter().map(RuleAggregate::to_value));
         let fields = [
             ("id", Some(self.id.as_str().into())),
             ("version", Some(self.version.into())),
             ("mode", Some(self.mode.name().into())),
             ("valid_from", self.valid_from_text().map(Value::Text)),
             ("when", Some(self.when.as_str().into())),
+            ("aggregates", (!aggregates.is_empty()).then_some(Value::List(aggregates))),
             ("parameters", (!self.parameters.is_empty()).then(|| Value::Map(self.parameters.clone()))),
             ("action", self.action.clone().map(Value::Text)),
             ("score", (self.score != 0.0).then(|| Value::from_f64(self.score))),

@@ -1,8 +1,8 @@
 //! Accepts or refuses each rule that comes by the second input of `rules`. Built by `create`.
 //!
 //! A rule must read as one, fit the book, compile for the columns of the events, and pass a dry run on the
-//! newest sampled events. The job has one subtask of this operator: with a sample of its own, each subtask of
-//! `rules` could come to another verdict.
+//! newest sampled events, in which its aggregates are null. The job has one subtask of this operator: with a
+//! sample of its own, each subtask of `rules` could come to another verdict.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -135,7 +135,7 @@ impl Check {
         for rows in [count.min(FIRST_ROWS), count].map(|count| sample.slice(0, count)) {
             let mut is_fast = false;
             for _ in 0..TRIES {
-                let evaluation = condition.evaluate(&rows, || self.clock.thread_time());
+                let evaluation = condition.evaluate(&rows, &[], || self.clock.thread_time());
                 let failures = &evaluation.failures;
                 if let Some((_, message)) = failures.first()
                     && (failures.len() == count || is_failing(failures.len(), count, &self.settings))

@@ -1,18 +1,20 @@
-//! What a rule asks of single events, compiled for their columns: its `when`, and the conditions of its
-//! pattern. The check and the running versions evaluate it, and judge it by the same limits.
+//! What a rule asks of single events, compiled for their columns: its `when`, the conditions of its pattern,
+//! and the arguments of its aggregates. The check and the running versions evaluate it, and judge it by the
+//! same limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::RecordBatch;
+use arrow_array::{RecordBatch, new_null_array};
 use arrow_buffer::BooleanBuffer;
 use arrow_schema::{Schema, SchemaRef};
 use weir_core::error::report;
 use weir_expr::{Functions, Predicate};
 use weir_graph::pattern::Variables;
-use weir_graph::rules::{Rule, Rules};
+use weir_graph::rules::{Rule, Rules, appended, with_aggregates};
 
+use super::aggregate::{Aggregate, Computed, Failures};
 use super::matcher::Matcher;
 
 /// Fewer failures than this switch no rule off, however few rows there were.
@@ -37,7 +39,10 @@ pub(super) struct Condition {
     /// The condition of each variable of its pattern.
     variables: Vec<Option<Predicate>>,
     pub(super) matcher: Option<Matcher>,
-    /// The columns that they read.
+    pub(super) aggregates: Vec<Aggregate>,
+    /// The columns of the events that the history has.
+    kept_columns: Vec<usize>,
+    /// The columns that its conditions read: of the events, followed by its aggregates.
     pub(super) columns: Vec<usize>,
 }
 
@@ -49,6 +54,8 @@ pub(super) struct Evaluation {
     pub(super) fits: Vec<Variables>,
     /// The rows for which a condition fails, in order and each once, with the reason.
     pub(super) failures: Vec<(u32, String)>,
+    /// With aggregates: the events, with a column for each.
+    pub(super) widened: Option<RecordBatch>,
     time: Duration,
 }
 
@@ -76,7 +83,20 @@ impl Condition {
         events: &SchemaRef,
         functions: &Functions,
     ) -> Result<Condition, String> {
-        let compile = |sql: &str| functions.predicate(sql, events).map_err(|error| report(&error));
+        let aggregate_of = |sql: &str, schema: &Schema| {
+            let call = functions.aggregate_call(sql, &Arc::new(schema.clone()));
+            call.map(|call| call.typed()).map_err(|error| report(&error))
+        };
+        let bound = settings.aggregates_of(rule, events, &aggregate_of)?;
+        let widened = with_aggregates(events, &bound);
+        let (mut aggregates, mut kept_columns) = (Vec::new(), Vec::new());
+        if let Some(history) = settings.history.as_ref().filter(|_| !bound.is_empty()) {
+            let kept = history.schema(events);
+            let compiled = bound.into_iter().map(|bound| Aggregate::compile(bound, &kept, functions));
+            aggregates = compiled.collect::<Result<_, _>>()?;
+            kept_columns = history.positions(events);
+        }
+        let compile = |sql: &str| functions.predicate(sql, &widened).map_err(|error| report(&error));
         let type_of = |sql: &str, schema: &Schema| match functions.expression(sql, &Arc::new(schema.clone()))
         {
             Ok(expression) => Ok(expression.data_type().clone()),
@@ -90,16 +110,44 @@ impl Condition {
         let variables: Vec<Option<Predicate>> = variables.collect::<Result<_, _>>()?;
         let names = when.iter().chain(variables.iter().flatten()).flat_map(|it| &it.typed().columns);
         let mut seen = BTreeSet::new();
-        let columns = names.filter_map(|name| events.index_of(name).ok()).filter(|at| seen.insert(*at));
+        let columns = names.filter_map(|name| widened.index_of(name).ok()).filter(|at| seen.insert(*at));
         let columns = columns.collect();
         let matcher = pattern.map(|pattern| Matcher::new(&rule.id, pattern));
-        Ok(Condition { when, variables, matcher, columns })
+        Ok(Condition { when, variables, matcher, aggregates, kept_columns, columns })
     }
 
-    /// `now` is the clock by which its time is measured.
-    pub(super) fn evaluate(&self, records: &RecordBatch, now: impl Fn() -> Duration) -> Evaluation {
-        let (began, count) = (now(), records.num_rows());
+    /// The events with its aggregates. Adds the events for which one of those fails.
+    fn widen(&self, events: &RecordBatch, computed: &[Computed], failures: &mut Failures) -> RecordBatch {
+        let kept = events.project(&self.kept_columns).expect("they are columns of the events");
+        let (mut fields, mut columns) = (Vec::new(), events.columns().to_vec());
+        for (at, aggregate) in self.aggregates.iter().enumerate() {
+            let field = &aggregate.bound.result;
+            // Evaluating the arguments here lets their time count for the rule.
+            failures.extend(aggregate.failures(&kept));
+            columns.push(match computed.get(at) {
+                Some(Computed { column, overflows }) => {
+                    failures.extend_from_slice(overflows);
+                    Arc::clone(column)
+                }
+                None => new_null_array(field.data_type(), events.num_rows()),
+            });
+            fields.push(field.clone());
+        }
+        RecordBatch::try_new(appended(events.schema_ref(), fields), columns).expect("they have their types")
+    }
+
+    /// `computed` has the values of its aggregates; in a trial it is empty, and they are null. `now` is the
+    /// clock by which its time is measured.
+    pub(super) fn evaluate(
+        &self,
+        events: &RecordBatch,
+        computed: &[Computed],
+        now: impl Fn() -> Duration,
+    ) -> Evaluation {
+        let (began, count) = (now(), events.num_rows());
         let mut failures = Vec::new();
+        let widened = (!self.aggregates.is_empty()).then(|| self.widen(events, computed, &mut failures));
+        let records = widened.as_ref().unwrap_or(events);
         let mut truths = |predicate: &Option<Predicate>| {
             let Some(predicate) = predicate else { return BooleanBuffer::new_set(count) };
             let truths = predicate.evaluate(records).unwrap_or_else(|_| {
@@ -119,7 +167,7 @@ impl Condition {
             failures.dedup_by_key(|(row, _)| *row);
             is_true = &is_true & &!&failed_rows(&failures, count);
         }
-        Evaluation { is_true, fits, failures, time: now().saturating_sub(began) }
+        Evaluation { is_true, fits, failures, widened, time: now().saturating_sub(began) }
     }
 }
 

@@ -134,7 +134,8 @@ impl<'a> Decisions<'a> {
     /// What a version has read of some rows. A pattern adds where the match began that ends there.
     fn read_by(&self, version: usize, rows: &UInt32Array) -> Result<RecordBatch> {
         let (running, matches) = (&self.running[version], &self.outcomes[version].matches);
-        let read = self.events.project(running.columns())?;
+        let read =
+            self.outcomes[version].widened.as_ref().unwrap_or(self.events).project(running.columns())?;
         let mut fields = read.schema_ref().fields().to_vec();
         let mut columns = take_arrays(read.columns(), rows, None)?;
         if running.rule.pattern.is_some() {

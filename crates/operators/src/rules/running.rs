@@ -12,6 +12,7 @@ use weir_graph::pattern::Variables;
 use weir_graph::rules::{DIFFERENCES, IS_RUNNING, IS_SWITCHED_OFF, Mode, Rule, Rules, SWITCHED_OFF};
 use weir_operator_api::{BadRecord, Gauges};
 
+use super::aggregate::{Aggregate, Computed};
 use super::condition::{Condition, Evaluation, TRIES, failed_rows, is_failing};
 use super::matcher::Partial;
 use super::partials::Search;
@@ -33,6 +34,8 @@ pub(super) struct Outcome {
     pub(super) fired: BooleanBuffer,
     /// It applies, and the version failed or is switched off.
     pub(super) skipped: BooleanBuffer,
+    /// As [`Evaluation::widened`].
+    pub(super) widened: Option<RecordBatch>,
     /// Of a pattern: the rows at which a match ends, in order.
     pub(super) matches: Vec<(u32, Partial)>,
     /// Of a pattern that was evaluated: for each row the variables that it fits.
@@ -91,6 +94,14 @@ impl Running {
         self.condition.as_ref().map_or(&[], |condition| &condition.columns)
     }
 
+    /// The aggregates that it needs; none while it is off.
+    pub(super) fn aggregates(&self) -> &[Aggregate] {
+        match (&self.condition, &self.tripped) {
+            (Ok(condition), None) => &condition.aggregates,
+            _ => &[],
+        }
+    }
+
     /// Why it is not evaluated.
     pub(super) fn off_reason(&self) -> Option<&str> {
         self.tripped_reason().or(self.condition.as_ref().err().map(String::as_str))
@@ -113,7 +124,13 @@ impl Running {
     }
 
     /// Evaluates its conditions. [`Running::search`] and [`Running::finish`] follow.
-    pub(super) fn evaluate(&mut self, batch: &Batch, settings: &Rules, clock: &dyn Clock) -> Outcome {
+    pub(super) fn evaluate(
+        &mut self,
+        batch: &Batch,
+        computed: &[Computed],
+        settings: &Rules,
+        clock: &dyn Clock,
+    ) -> Outcome {
         let count = batch.num_rows();
         let applies = match batch.event_times().filter(|_| self.times != (i64::MIN..i64::MAX)) {
             Some(times) => BooleanBuffer::collect_bool(count, |row| self.times.contains(&times.value(row))),
@@ -127,29 +144,36 @@ impl Running {
         }
         let (Ok(condition), None, true) = (&self.condition, &self.tripped, is_needed) else {
             let (fired, skipped) = (BooleanBuffer::new_unset(count), applies.clone());
-            return Outcome { applies, fired, skipped, matches, fits: Vec::new() };
+            return Outcome { applies, fired, skipped, widened: None, matches, fits: Vec::new() };
         };
         // Waiting for a processor is no fault of a rule. Only the time of the thread leaves that out, but
         // it costs a call of the system, so the first suspicion comes from the other clock.
         let now = || if self.slow_batches > 0 { clock.thread_time() } else { clock.monotonic() };
-        let evaluation = condition.evaluate(&batch.records, now);
+        let evaluation = condition.evaluate(&batch.records, computed, now);
         let is_slow = evaluation.is_slow(settings);
         self.slow_batches = if is_slow { self.slow_batches + 1 } else { self.slow_batches.saturating_sub(1) };
-        let Evaluation { is_true, fits, mut failures, .. } = evaluation;
+        let Evaluation { is_true, fits, mut failures, widened, .. } = evaluation;
         failures.retain(|(row, _)| applies.value(*row as usize));
         self.watch(rows, &failures, settings);
-        Outcome { fired: &is_true & &applies, applies, skipped: failed_rows(&failures, count), matches, fits }
+        Outcome {
+            fired: &is_true & &applies,
+            applies,
+            skipped: failed_rows(&failures, count),
+            widened,
+            matches,
+            fits,
+        }
     }
 
     /// Switches it off if it would hold up the job for long with this batch. An evaluation cannot be
     /// interrupted, and a rule that came right after a start has had no dry run.
-    fn try_on_few(&mut self, records: &RecordBatch, settings: &Rules, clock: &dyn Clock) {
+    pub(super) fn try_on_few(&mut self, records: &RecordBatch, settings: &Rules, clock: &dyn Clock) {
         let (Ok(condition), None) = (&self.condition, &self.tripped) else { return };
         for count in tried_counts(self.rows_max, records.num_rows()) {
             // Each try has other rows, so that one huge event does not decide.
             let rows =
                 |attempt: usize| records.slice((records.num_rows() - count) * attempt / (TRIES - 1), count);
-            let evaluate = |attempt| condition.evaluate(&rows(attempt), || clock.thread_time());
+            let evaluate = |attempt| condition.evaluate(&rows(attempt), &[], || clock.thread_time());
             if (0..TRIES).all(|attempt| evaluate(attempt).is_far_too_slow(settings)) {
                 let limit = settings.time_per_row_max_us;
                 return self

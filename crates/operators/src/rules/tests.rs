@@ -17,6 +17,7 @@ use weir_graph::rules::{Rules, appended, decision_fields, switch_off_notice, ver
 use weir_operator_api::{Gauges, OperatorContext};
 use weir_testkit::{FakeClock, Runner, context, schema};
 
+mod aggregates;
 mod patterns;
 
 const EVENTS: &str = "k STRING, v BIGINT, t TIMESTAMP*";
@@ -263,7 +264,7 @@ fn few_failures_are_few_wherever_they_come() {
     let mut running = super::Running::new(&rules.initial[0], &rules, &schema(EVENTS), &Default::default());
     for (row, count) in [("a 1 1", 10_000), ("a 0 1", 10)] {
         let records = weir_testkit::rows::read_rows(&schema(EVENTS), &vec![row; count].join(" | "));
-        running.evaluate(&Batch::new(records, 0), &rules, &FakeClock::default());
+        running.evaluate(&Batch::new(records, 0), &[], &rules, &FakeClock::default());
     }
     assert_eq!(running.off_reason(), None);
 }

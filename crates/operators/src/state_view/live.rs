@@ -15,6 +15,7 @@ use weir_state::state_table::KEY_GROUP_COLUMN;
 
 use super::{Barrier, ENTRIES, column, unexpected};
 use crate::join::cutoffs;
+use crate::rules;
 
 /// See [`crate::forgotten`].
 const FORGOTTEN: &str = "forgotten";
@@ -71,9 +72,10 @@ pub(super) fn rows(
     };
     let groups = column(rows, KEY_GROUP_COLUMN)?.as_primitive_opt::<UInt32Type>();
     let groups = groups.ok_or_else(|| unexpected(KEY_GROUP_COLUMN))?;
+    let forgotten = if table == rules::EVENTS { rules::EVENTS_FORGOTTEN } else { FORGOTTEN };
     let (starts, ends) =
-        (barrier.numbers(FORGOTTEN, "first_key_group")?, barrier.numbers(FORGOTTEN, "end_key_group")?);
-    let untils = barrier.numbers(FORGOTTEN, "until_unix_us")?;
+        (barrier.numbers(forgotten, "first_key_group")?, barrier.numbers(forgotten, "end_key_group")?);
+    let untils = barrier.numbers(forgotten, "until_unix_us")?;
     let times = if values.is_some() && ttl_us.is_some() { named("time") } else { named(TOUCHED) };
     let times = times.or_else(|| named("expires")).map(|of| cast(of, &DataType::Int64)).transpose()?;
     let times = times.as_ref().map(|of| of.as_primitive::<Int64Type>());

@@ -82,6 +82,11 @@ fn repaired_operators_give_the_rows_of_new_ones() {
              define: {A: v = 1, B: v = 2}, action: block}]",
             RUNAWAY,
         ),
+        (
+            "kind: rules, partition: [k], history: 5 s, rules: [{id: r, when: s > 0, \
+             aggregates: [{call: sum(v) AS s, window: 5 s}]}]",
+            RUNAWAY,
+        ),
         (&geofence, only_future),
     ] {
         let step = step(&format!("input: timed, {settings}"));
@@ -112,6 +117,25 @@ fn unbounded_totals_stay_and_win_against_their_older_version() {
     after.restore(older, EventTime::MIN).expect("the tables fit");
     let transcript = after.run("rows a 2 20 | a 4 21 | a 8 40\nwm 50");
     assert_eq!(main_rows(&transcript), ["a 2 20 5 2 4", "a 4 21 9 6 5", "a 8 40 17 8 6"]);
+}
+
+#[test]
+fn rows_from_the_future_join_an_unbounded_frame_that_ends_before_the_row_and_leave_a_bounded_one() {
+    let calls = "[{call: 'sum(v) AS total', range: [unbounded, -2 s]}, \
+                 {call: 'sum(v) AS recent', range: [-30 s, -2 s]}]";
+    let step = step(&format!("kind: over, input: timed, partition: [k], calls: {calls}"));
+    let mut after = restored(&step, "rows a 1 10 | a 100 9000000\nwm 9000000", true);
+    let transcript = after.run("rows a 2 20 | a 4 21 | a 8 22\nwm 50");
+    assert_eq!(main_rows(&transcript), ["a 2 20 101 -", "a 4 21 101 -", "a 8 22 103 2"]);
+}
+
+#[test]
+fn distinct_values_of_an_unbounded_range_are_found_again_after_a_rewind() {
+    let calls = "[{call: 'count(DISTINCT v) AS n', range: unbounded}]";
+    let step = step(&format!("kind: over, input: timed, partition: [k], calls: {calls}"));
+    let mut after = restored(&step, "rows a 1 9000000\nwm 9000000", true);
+    let transcript = after.run("rows a 2 20 | a 2 21 | a 1 22 | a 3 23\nwm 50");
+    assert_eq!(main_rows(&transcript), ["a 2 20 2", "a 2 21 2", "a 1 22 2", "a 3 23 3"]);
 }
 
 #[test]

@@ -88,8 +88,12 @@
     kind: rules
     inputs: [frames, shadows]
     partition: [k]
+    history: 3 min
     max_time_per_row: 1 s
     rules:
+      - id: busy
+        aggregates: [{call: "sum(v) AS total", window: 3 min}, {call: "count(*) AS same", key: [k, v], window: 1 min}]
+        when: total > 300 OR same > 1
       - {id: large, when: "in_range > 600", action: review, score: 1}
       - {id: rise, pattern: "L{2,} H", within: 2 min, define: {L: v < 60, H: v >= 60}, action: block}
   - {uid: rules, kind: project, input: decided, columns: [id, in_range, in_rows, so_far, previous, fired]}
