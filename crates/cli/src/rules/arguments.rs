@@ -97,4 +97,7 @@ pub struct BacktestOptions {
     /// Write the rows of the shadow output to this file, like differences.jsonl.
     #[arg(long, value_name = "PATH")]
     pub output: Option<String>,
+    /// Print precision and recall by this column of the events, which is true or 1 where rules should fire.
+    #[arg(long, value_name = "COLUMN")]
+    pub label: Option<String>,
 }

@@ -3,7 +3,7 @@
 //! shadow would have had. None of the job's sinks is part of it.
 
 use anyhow::{Context, bail};
-use weir_client::rules::{Backtest, Figures, backtest_job};
+use weir_client::rules::{Backtest, Figures, Labelled, backtest_job};
 use weir_graph::SubmittedJob;
 use weir_graph::call::{CALL, FUNCTION, provider_of};
 use weir_graph::limits::PARALLELISM_MAX;
@@ -32,19 +32,28 @@ pub async fn run(options: &BacktestOptions) -> anyhow::Result<()> {
             book.add(rule).map_err(anyhow::Error::msg)?;
         }
     }
-    if book.versions().all(|rule| rule.mode != Mode::Shadow) {
+    if options.label.is_none() && book.versions().all(|rule| rule.mode != Mode::Shadow) {
         bail!("the job has no shadow: name a file with the rules to try");
     }
     let BacktestOptions { from, until, read, output, .. } = options;
     let old =
         Backtest { from: from.clone(), until: until.clone(), read: read.clone(), output: output.clone() };
-    let job = backtest_job(&original, &book, &old, &crate::engine().catalog())?;
+    let mut job = backtest_job(&original, &book, &old, &crate::engine().catalog())?;
     if super::file_of(&options.job).is_none() {
         refuse_python(&job)?;
     }
+    let decisions = tempfile::Builder::new().prefix("weir-labels-").tempdir();
+    let decisions = decisions.context("make a directory for the decisions")?;
+    let add_label =
+        |label| Labelled::add_to(&mut job, &book, label, decisions.path(), &crate::engine().catalog());
+    let labelled = options.label.as_deref().map(add_label).transpose()?;
     let ended = run_here(&job).await?;
     crate::run::print_outcome(&ended, None)?;
     line(&listing::rules(&book, Some(&Figures::of(&ended, &original.operator().uid))));
+    if let Some(labelled) = labelled {
+        let (active, promoted) = labelled.accuracy()?;
+        line(&listing::accuracy(&book, &active, promoted.as_ref()));
+    }
     let (late, bad) = (number(ended.late_records), number(ended.bad_records));
     line(&format!("\nRecords read: {}; late: {late}; bad: {bad}.", number(ended.source_records)));
     Ok(())

@@ -1,7 +1,7 @@
 //! The output of `weir rules` (pure). A running job and a back-test are shown by the same gauges, so their
 //! numbers mean the same.
 
-use weir_client::rules::{Figures, History, condition, state};
+use weir_client::rules::{Accuracy, Figures, History, Hits, condition, state};
 use weir_core::metric;
 use weir_graph::rules::{DIFFERENCES, Mode, Rule, RuleBook};
 
@@ -53,6 +53,40 @@ fn shadows(book: &RuleBook, figures: &Figures) -> String {
         table.row(cells);
     }
     if shadows.is_empty() { String::new() } else { format!("\n{}", table.text()) }
+}
+
+/// Precision and recall of each version, and of the decisions. `promoted` is with the shadows deciding.
+pub fn accuracy(book: &RuleBook, active: &Accuracy, promoted: Option<&Accuracy>) -> String {
+    let figures = ["Right", "Wrong", "Missed", "Unlabelled", "Precision", "Recall"].map(|name| (name, Right));
+    let mut rules =
+        Table::new(&[&[("Rule", Left), ("Version", Right), ("Mode", Left)], &figures[..]].concat());
+    for rule in book.versions().filter(|rule| rule.mode != Mode::Off) {
+        let accuracy = promoted.filter(|_| rule.mode == Mode::Shadow).unwrap_or(active);
+        let hits = accuracy.rules.get(&(rule.id.clone(), rule.version)).copied().unwrap_or_default();
+        rules.row([&names(rule)[..3], &hit_cells(hits, accuracy.positives)].concat());
+    }
+    let mut decisions = Table::new(&[&[("Decisions", Left), ("At least", Left)], &figures[..]].concat());
+    let sets = [("active", active)].into_iter().chain(promoted.map(|promoted| ("with shadows", promoted)));
+    for (name, accuracy) in sets {
+        for (action, hits) in &accuracy.actions {
+            decisions.row(
+                [&[name.to_owned(), action.clone()], &hit_cells(*hits, accuracy.positives)[..]].concat(),
+            );
+        }
+    }
+    let warning = if active.positives == 0 { " Do the events have that column?" } else { "" };
+    let positives = number(active.positives);
+    format!(
+        "\nEvents whose label is true: {positives}.{warning}\n\n{}\n{}",
+        rules.text(),
+        decisions.text().trim_end()
+    )
+}
+
+fn hit_cells(hits: Hits, positives: u64) -> Vec<String> {
+    let counts = [hits.right, hits.wrong, positives - hits.right, hits.unlabelled].map(number);
+    let percent = |share: Option<f64>| share.map_or("-".to_owned(), |share| format!("{:.1}%", 100.0 * share));
+    counts.into_iter().chain([hits.precision(), hits.recall(positives)].map(percent)).collect()
 }
 
 /// All versions, of one rule or of all.

@@ -23,7 +23,7 @@ pub struct Backtest {
     pub output: Option<String>,
 }
 
-fn uid_of(input: &str) -> &str {
+pub(super) fn uid_of(input: &str) -> &str {
     input.split('.').next().unwrap_or_default()
 }
 

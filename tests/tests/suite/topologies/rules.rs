@@ -111,6 +111,73 @@ fn rules_change_while_the_job_runs_and_survive_a_lost_worker() {
     assert_eq!(revisions.values().collect::<BTreeSet<_>>().len(), 3);
 }
 
+/// The job does not read the label, and its projection would drop it.
+const PAYMENTS_JOB: &str = r#"
+name: payments
+parameters: {at: null}
+config: {parallelism.default: 2}
+operators:
+  - {uid: rows, kind: file_source, path: "${at}/payments.csv", parallelism: 1,
+     schema: [hour BIGINT, payer STRING, payee STRING, amount BIGINT]}
+  - {uid: times, kind: watermark, input: rows, column: time, time: from_epoch_millis(hour * 3600000),
+     parallelism: 1}
+  - {uid: short, kind: project, input: times, columns: [payer, payee, amount, time], parallelism: 1}
+  - {uid: changes, kind: file_source, path: "${at}/rules", watch: 100 ms, format: raw, schema: [rule STRING]}
+  - {uid: decide, kind: rules, inputs: [short, changes], partition: payer, history: 2 d,
+     rules: [{id: large, when: amount >= 500, action: review}]}
+  - {uid: out, kind: blackhole, input: decide}
+"#;
+
+const PAYMENTS: &str = "hour,payer,payee,amount,isFraud,kind
+1,a,x,60,0,card
+2,a,y,60,0,card
+3,a,x,60,1,card
+4,b,x,500,0,card
+5,c,x,20,1,card
+6,d,x,900,,card
+7,e,x,700,true,card
+40,a,x,60,false,card
+";
+
+#[test]
+fn backtest_gives_precision_and_recall_of_a_rule_with_its_own_aggregate() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let at = directory.path().display().to_string();
+    let rule = "{id: pair, when: paid > 100 AND amount < 500, action: block,
+                 aggregates: [{call: sum(amount) AS paid, key: [payer, payee], window: 24 h}]}";
+    std::fs::create_dir(format!("{at}/rules")).expect("a directory for the rules");
+    let files = [
+        ("job.yaml", PAYMENTS_JOB),
+        ("payments.csv", PAYMENTS),
+        ("pair.yaml", rule),
+        ("long.yaml", &rule.replace("24 h", "3 d")),
+        ("payee.yaml", &rule.replace("payer, ", "")),
+    ];
+    files.iter().for_each(|(name, text)| std::fs::write(format!("{at}/{name}"), text).expect("write a file"));
+    let [job, pair, long, payee] = ["job", "pair", "long", "payee"].map(|name| format!("{at}/{name}.yaml"));
+    let rules = |arguments: &[&str]| defining(command(&[&["rules"], arguments].concat()), &[("at", &at)]);
+
+    let tried = succeed(rules(&["backtest", &job, &pair, "--label", "isFraud"]));
+    for line in [
+        "Events whose label is true: 3.",
+        "large 1 active 1 1 2 1 50.0% 33.3%",
+        "pair 1 shadow 1 0 2 0 100.0% 33.3%",
+        "active review 1 1 2 1 50.0% 33.3%",
+        "active block 0 0 3 0 - 0.0%",
+        "with shadows review 2 1 1 1 66.7% 66.7%",
+        "with shadows block 1 0 2 0 100.0% 33.3%",
+    ] {
+        assert!(has_line(&tried, line), "{line}: {tried}");
+    }
+    assert!(fail(rules(&["backtest", &job, "--label", "kind"])).contains("an event has 'card' in 'kind'"));
+
+    assert!(fail(rules(&["put", &job, &long])).contains("change the job to `history: 3 d`"));
+    assert!(fail(rules(&["put", &job, &payee])).contains("it lacks 'payer'"));
+    succeed(rules(&["put", &job, &pair]));
+    let listed = succeed(rules(&["list", &job]));
+    assert!(listed.contains("; with sum(amount) AS paid by payer, payee over 24 h"), "{listed}");
+}
+
 #[tokio::test]
 async fn back_test_reads_a_topic_between_two_times_or_files_in_its_place() {
     let (broker, directory) = (KafkaBroker::start(), tempfile::tempdir().expect("a directory"));
