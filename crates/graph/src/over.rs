@@ -39,6 +39,8 @@ pub struct OverCall {
     pub aggregate: String,
     /// Its rows.
     pub frame: Frame,
+    /// How far before the current row the frame ends, in the frame's unit. Zero with `emit: at_end`.
+    pub gap: i64,
 }
 
 /// What a call computes.
@@ -84,10 +86,7 @@ impl Over {
         }
         let read = |nested: Settings<'_>| {
             let call = OverCall::read(&nested, order_by.is_some());
-            if order_by.is_none() && call.as_ref().is_some_and(|call| matches!(call.frame, Frame::Between(_)))
-            {
-                nested.problem("", "lead, and a frame with two ends, need 'emit: at_end'");
-            }
+            let call = if order_by.is_some() { call } else { call.and_then(|call| call.in_stream(&nested)) };
             settings.absorb(nested.finish());
             call
         };
@@ -164,7 +163,19 @@ impl OverCall {
                 (OverFunction::Aggregate, sql.clone(), given?)
             }
         };
-        Some(OverCall { sql, function, aggregate, frame })
+        Some(OverCall { sql, function, aggregate, frame, gap: 0 })
+    }
+
+    /// The call as a stream computes it, which measures both ends of a frame back from the current row.
+    fn in_stream(self, settings: &Settings<'_>) -> Option<OverCall> {
+        let Frame::Between(between) = self.frame else { return Some(self) };
+        if self.function != OverFunction::Aggregate {
+            settings.problem("call", "lead reads later rows, and so needs 'emit: at_end'");
+            return None;
+        }
+        let field = if matches!(between, Between::Rows(_)) { "rows" } else { "range" };
+        let (frame, gap) = between.looking_back().map_err(|reason| settings.problem(field, reason)).ok()?;
+        Some(OverCall { frame, gap, ..self })
     }
 }
 

@@ -4,6 +4,7 @@
 //! TimeOrder   rows wait until the watermark has passed them, in one buffer for all keys
 //! keys        gives the rows of a batch their keys and their numbers within the key; forgets keys
 //! call        one call over the whole batch: its arguments as bytes, then one loop over the rows
+//!   gap         holds rows back from a frame that ends before the current row
 //!   queue       what is kept of one key for one call
 //!   blocks      where the queues of all keys are in memory
 //!   totals, distinct, picks   what a row that enters or leaves a frame does to it
@@ -60,16 +61,31 @@ fn compile(over: &Over, context: &OperatorContext) -> Result<Vec<Call>> {
     over.calls.iter().map(|call| Call::compile(call, over, &context.inputs[0], functions(context))).collect()
 }
 
-/// Builds the operator for frames that end at the current row.
+/// The column of the state that has the frames of the call with this name.
+pub(crate) fn frame_column(call: &str) -> String {
+    format!("call.{call}")
+}
+
+/// The column with the rows that are too recent for those frames. Its prefix lets a changed job drop it.
+pub(crate) fn gap_column(call: &str) -> String {
+    format!("row.gap.{call}")
+}
+
+/// Builds the operator for frames that end at the current row, or before it.
 pub(crate) fn in_time_order(over: &Over, context: &OperatorContext) -> Result<Box<dyn Replayable>> {
     let input = &context.inputs[0];
     let calls = compile(over, context)?;
     let keys = KeyIds::new(&over.partition, input)?;
-    let queues = calls.iter().map(|call| Column::optional(format!("call.{}", call.name), DataType::Binary));
+    // The queues of all frames come first, and then those of the gaps.
+    let gaps = || calls.iter().filter(|call| call.has_gap());
+    let names = calls.iter().map(|call| frame_column(&call.name));
+    let names = names.chain(gaps().map(|call| gap_column(&call.name)));
+    let queues = names.map(|name| Column::optional(name, DataType::Binary));
     let columns = keys.state_columns(input).chain(Frames::own_columns()).chain(queues).collect();
     let waiting = if over.is_on_arrival { None } else { Some(TimeOrder::new(keys.columns(), context)?) };
     let ties = (!over.ties.is_empty()).then(|| RowFormat::ordered_by(input, &over.ties, TieOrder::ByRow));
-    let frames = Frames::new(calls.iter().map(Call::word_count), over.horizon_us());
+    let word_counts = calls.iter().map(Call::word_count).chain(gaps().map(|_| 0));
+    let frames = Frames::new(word_counts, over.horizon_us());
     Ok(Box::new(OverOperator {
         state: KeyedState::new(context.keyed(), Layout::keyed("frames", columns), keys, frames)?,
         forgotten: Forgotten::new(TOUCHED, context),
@@ -141,8 +157,14 @@ impl OverOperator {
     /// Leads the rows through all calls. Returns the columns of the calls.
     fn run(&mut self, admitted: &Admitted, pass: Pass) -> Result<Vec<ArrayRef>> {
         let mut state = self.state.open();
-        let calls = self.calls.iter().zip(&mut state.columns.calls).zip(&admitted.arguments);
-        calls.map(|((call, queues), arguments)| call.run(queues, &admitted.rows, arguments, pass)).collect()
+        let (frames, gaps) = state.columns.calls.split_at_mut(self.calls.len());
+        let mut gaps = gaps.iter_mut().map(|queues| &mut queues.blocks);
+        let calls = self.calls.iter().zip(frames).zip(&admitted.arguments);
+        let results = calls.map(|((call, queues), arguments)| {
+            let recent = if call.has_gap() { gaps.next() } else { None };
+            call.run(queues, recent, &admitted.rows, arguments, pass)
+        });
+        results.collect()
     }
 
     fn emit(&mut self, admitted: &Admitted, pass: Pass, out: &mut dyn Output) -> Result<()> {

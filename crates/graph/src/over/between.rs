@@ -1,4 +1,4 @@
-//! The frames of `over` with `emit: at_end`, which have two ends and may reach past the current row (pure).
+//! The frames of `over` that have two ends. With `emit: at_end` they may reach past the current row (pure).
 
 use arrow_schema::{DataType, TimeUnit};
 use weir_core::Settings;
@@ -70,6 +70,25 @@ impl Between {
             settings.problem(field, reason);
         }
         found
+    }
+
+    /// The same rows as a stream knows them: how far they reach back, and how far before the current row
+    /// they end. **Errors**: why a stream cannot have them.
+    pub(super) fn looking_back(self) -> Result<(Frame, i64), &'static str> {
+        if self.distances().any(|distance| !distance.is_duration) {
+            return Err("is measured in event time: write durations, like [-24 h, -1 s]");
+        }
+        let (frame, ends): (fn(Option<i64>) -> Frame, _) = match self {
+            Between::Rows(ends) => (Frame::Rows, ends),
+            Between::Range(ends) => (Frame::Range, ends.map(|end| end.map(|end| end.digits as i64))),
+        };
+        match ends {
+            [Some(from), Some(to)] if from > to => {
+                Err("ends before it begins: write [from, to], where before the row is negative")
+            }
+            [from, Some(to @ ..=0)] => Ok((frame(from.map(|from| -from)), -to)),
+            _ => Err("reaches past the current row, and so needs 'emit: at_end'; before the row is negative"),
+        }
     }
 
     /// Its ends that lie at a distance from the current row's value.

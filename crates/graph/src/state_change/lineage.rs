@@ -393,7 +393,7 @@ impl Step<'_> {
     pub(super) fn keeps_rows(&self) -> bool {
         use OperatorKind::*;
         match &self.kind {
-            Window(_) | GroupAggregate(_) | LastByKey(_) => false,
+            Window(_) | GroupAggregate(_) | LastByKey(_) | KeptIds(_) => false,
             Rules(_) | RulesCheck(_) | Quality(_) | QualityResults(_) => false,
             Geofence(_) | FencesCheck(_) | Process(_) | Call(_) | Lookup(_) => false,
             FirstByKey(first) => !first.processing_time,
@@ -457,7 +457,11 @@ impl Step<'_> {
             OperatorKind::GroupAggregate(group) => (&group.aggregates, String::new()),
             OperatorKind::Pattern(pattern) => (&pattern.measures, String::new()),
             OperatorKind::Over(over) => {
-                return over.calls.iter().map(|call| (&*call.sql, format!("{:?}", call.frame))).collect();
+                let spans = over.calls.iter().map(|call| match call.gap {
+                    0 => format!("{:?}", call.frame),
+                    gap => format!("{:?} to {gap}", call.frame),
+                });
+                return over.calls.iter().map(|call| call.sql.as_str()).zip(spans).collect();
             }
             _ => return Vec::new(),
         };

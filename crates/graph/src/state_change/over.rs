@@ -65,9 +65,14 @@ fn described_calls(
             Frame::Range(None) => "range unbounded".to_owned(),
             Frame::Between(_) => "between two ends".to_owned(),
         };
+        let gap = match call.frame {
+            _ if call.gap == 0 => String::new(),
+            Frame::Rows(_) => format!(" to {} before the row", call.gap),
+            _ => format!(" to {} before the row", notation.interval(call.gap)),
+        };
         let argument =
             typed.argument.map(|argument| format!(", of {}", data_type::name(&argument.data_type)));
-        Some((typed.name, (call.sql.clone(), frame + &argument.unwrap_or_default())))
+        Some((typed.name, (call.sql.clone(), frame + &gap + &argument.unwrap_or_default())))
     };
     over.calls.iter().filter_map(describe).collect()
 }

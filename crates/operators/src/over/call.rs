@@ -1,6 +1,7 @@
 //! One call of `over`: evaluates its arguments for a batch, and leads the rows through the queues of their
 //! keys. What a row does to a queue is up to a [`Fold`].
 
+mod gap;
 mod slide;
 pub(super) mod stored;
 
@@ -13,6 +14,7 @@ use weir_expr::{AggregateCall, Expression, ExpressionError, Functions, Predicate
 use weir_graph::over::{Frame, Over, OverCall, OverFunction, typed_default};
 use weir_operator_api::{OperatorError, Result};
 
+use self::gap::Gap;
 pub(super) use self::slide::Slide;
 use super::blocks::Blocks;
 use super::collected::Collected;
@@ -83,6 +85,8 @@ pub(super) struct Call {
     /// The result of `lag` without a row.
     default: Option<Expression>,
     frame: Frame,
+    /// How far before the current row the frame ends.
+    gap: i64,
     has_peers: bool,
     pub(super) is_average: bool,
     pub(super) output: DataType,
@@ -146,10 +150,16 @@ impl Call {
             }
             _ => None,
         };
-        let has_peers = matches!(call.frame, Frame::Range(_)) && !over.is_on_arrival;
+        let has_peers = matches!(call.frame, Frame::Range(_)) && call.gap == 0 && !over.is_on_arrival;
         let is_average = function == AggregateFunction::Avg;
         let (frame, user, output) = (call.frame, user.map(User::new), data_type);
-        Ok(Call { name, method, user, argument, filter, default, frame, has_peers, is_average, output })
+        let gap = call.gap;
+        Ok(Call { name, method, user, argument, filter, default, frame, gap, has_peers, is_average, output })
+    }
+
+    /// Whether its frame ends before the current row.
+    pub(super) fn has_gap(&self) -> bool {
+        self.gap > 0
     }
 
     /// Whether its result for a row depends on later rows of the same time.
@@ -201,11 +211,13 @@ impl Call {
     }
 
     /// Leads rows through their queues. Returns a result per row, or none at all for [`Pass::PeersEnter`].
+    /// A call with a gap needs `recent`, the queues of the rows in it.
     ///
     /// **Errors**: `sum-overflow`, `frame-too-large`.
     pub(super) fn run(
         &self,
         queues: &mut Queues,
+        recent: Option<&mut Blocks>,
         rows: &KeyedRows,
         arguments: &Arguments,
         pass: Pass,
@@ -218,10 +230,11 @@ impl Call {
         let (positions, length) = match self.frame {
             Frame::Rows(length) => (&rows.numbers[..], length),
             Frame::Range(length) => (&rows.times[..], length),
-            Frame::Between(_) => return Err(OperatorError::internal("a stream has a frame with two ends")),
+            Frame::Between(_) => return Err(OperatorError::internal("a stream has a frame of 'at_end'")),
         };
         let Queues { blocks, indexes } = queues;
-        let walk = Walk { blocks, rows, arguments, positions, length, has_peers: self.has_peers, pass };
+        let gap = recent.map(|recent| Gap { recent, length: self.gap });
+        let walk = Walk { blocks, gap, rows, arguments, positions, length, has_peers: self.has_peers, pass };
         let totals = |total: &Total| Totals::new(*total, self, length, positions.len());
         match &self.method {
             Method::Total(total) => walk.through(totals(total)),
@@ -242,6 +255,7 @@ impl Call {
 /// One batch on its way through the queues of one call.
 struct Walk<'a> {
     blocks: &'a mut Blocks,
+    gap: Option<Gap<'a>>,
     rows: &'a KeyedRows,
     arguments: &'a Arguments,
     positions: &'a [i64],
@@ -253,6 +267,9 @@ struct Walk<'a> {
 impl Walk<'_> {
     /// Rows are sorted by time where peers count, so the peers of all keys are neighbours.
     fn through(mut self, mut fold: impl Fold) -> Result<ArrayRef> {
+        if let Some(gap) = self.gap.take() {
+            return self.through_gap(gap, fold);
+        }
         let (positions, has_peers, mut start) = (self.positions, self.has_peers, 0);
         for peers in positions.chunk_by(|a, b| has_peers && a == b) {
             let rows = start..start + peers.len();

@@ -24,6 +24,7 @@ pub(super) struct Frames {
     /// Per key the time of its newest row, and how many rows it has had: none for unknown keys. Of two rows
     /// of a key in a checkpoint the greater pair is the newer one.
     newest: Vec<(i64, i64)>,
+    /// Those of each call, and after them those of each gap.
     pub(super) calls: Vec<Queues>,
     expiry: Expiry,
     pub(super) horizon_us: Option<i64>,
@@ -64,7 +65,7 @@ impl Queues {
 }
 
 impl Frames {
-    /// No keys yet. `word_counts` has one number per call.
+    /// No keys yet. `word_counts` has one number per call, and per gap.
     pub(super) fn new(word_counts: impl Iterator<Item = usize>, horizon_us: Option<i64>) -> Self {
         let queues = |word_count| Queues { blocks: Blocks::new(word_count), indexes: Indexes::default() };
         let calls = word_counts.map(queues).collect();

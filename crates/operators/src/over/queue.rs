@@ -147,6 +147,12 @@ impl<'b> Queue<'b> {
         (self.ends.head < self.ends.tail).then(|| self.own_word(BASE) + self.step(self.head()))
     }
 
+    /// The position of the newest entry.
+    #[inline]
+    pub(super) fn newest_position(&self) -> Option<i64> {
+        (self.ends.head < self.ends.tail).then(|| self.own_word(NEWEST))
+    }
+
     #[inline]
     pub(super) fn oldest(&self) -> Option<Entry> {
         (self.ends.head < self.ends.tail).then(|| self.entry(self.head()))
@@ -176,13 +182,14 @@ impl<'b> Queue<'b> {
         self.ends.tail = start as u32;
     }
 
-    /// Adds an entry whose value has two parts. Room was made for it. Positions never go back.
+    /// Adds an entry whose value has two parts. Room was made for it. Positions go back only in an unbounded
+    /// frame, after a rewind.
     #[inline]
     pub(super) fn push(&mut self, position: i64, value: &[u8], suffix: &[u8]) {
         if self.ends.head == self.ends.tail {
             [BASE, NEWEST].into_iter().for_each(|index| self.set_own_word(index, position));
         }
-        let step = position.saturating_sub(self.own_word(NEWEST)).min(STEP_MAX);
+        let step = position.saturating_sub(self.own_word(NEWEST)).clamp(0, STEP_MAX);
         self.set_own_word(NEWEST, position);
         let (step, unit) = if step % 1000 == 0 { (step / 1000, IN_THOUSANDS) } else { (step, 0) };
         let (step_bytes, length) = (WORD - step.leading_zeros() as usize / 8, value.len() + suffix.len());

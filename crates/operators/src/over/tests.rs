@@ -15,16 +15,22 @@ use weir_testkit::{Runner, context, read_rows, schema};
 
 use super::picks::ValueCodec;
 use crate::cut_runs::{KeyedCase, RandomRow, rows_of_keys, runs, word, written_rows};
+use crate::updating_runs::{APPENDING, refused_changes, support};
 
 /// What a call gives for the values of a frame.
 type FrameModel = fn(&[i64]) -> Option<i64>;
 
 const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
 
-/// Settings with calls that are written `call; rows 3` or `call; range 5 us`, and the schema of the result.
+/// Settings with calls that are written `call; rows 3`, `call; range 5 us` or `call; rows -3 to -1`, and the
+/// schema of the result.
 fn planned(calls: &[String], others: &[(&str, &str)], input: &SchemaRef) -> (Over, SchemaRef) {
+    let frame = |text: &str| match text.split_once(" to ") {
+        Some((from, to)) => Value::List(vec![from.into(), to.into()]),
+        None => text.into(),
+    };
     let call = |text: &String| match text.split_once("; ").and_then(|(a, b)| Some((a, b.split_once(' ')?))) {
-        Some((call, (unit, length))) => Value::from([("call", call.into()), (unit, length.into())]),
+        Some((call, (unit, length))) => Value::from([("call", call.into()), (unit, frame(length))]),
         None => Value::from([("call", text.as_str().into())]),
     };
     let mut settings: BTreeMap<String, Value> = [("partition", "k")]
@@ -97,6 +103,67 @@ fn on_arrival_an_old_row_counts_as_of_the_newest_time() {
           main a 10 35 2 30
     "#]]
     .assert_eq(&runner(INPUT, &calls, &[("emit", "on_arrival")], 9).run(script));
+}
+
+#[test]
+fn frame_that_ends_before_the_row_has_both_ends_and_may_be_empty() {
+    let calls = [
+        "sum(v) AS s; range -5 s to -2 s",
+        "count(*) AS n; range unbounded to -1 us",
+        "avg(v) AS a; rows -2 to -1",
+        "collect(v) AS c; rows -3 to -2",
+    ];
+    let script = "rows a 1 10 | a 2 10 | a 4 12 | a 8 15 | a 16 16 | a 32 30\nwm max";
+    expect![[r#"
+        > rows a 1 10 | a 2 10 | a 4 12 | a 8 15 | a 16 16 | a 32 30
+        > wm max
+          main (k v t* s n a c)
+          main a 1 10 - 0 - -
+          main a 2 10 - 0 1.0 -
+          main a 4 12 3 2 1.5 [1]
+          main a 8 15 7 3 3.0 [1, 2]
+          main a 16 16 4 4 6.0 [2, 4]
+          main a 32 30 - 5 12.0 [4, 8]
+          wm max
+    "#]]
+    .assert_eq(&runner(INPUT, &calls, &[], 9).run(script));
+}
+
+#[test]
+fn frames_that_a_stream_cannot_have_are_refused() {
+    for (call, reason) in [
+        ("call: 'sum(v) AS s', rows: [-1, 1]", "reaches past the current row"),
+        ("call: 'sum(v) AS s', range: [-1 s, unbounded]", "reaches past the current row"),
+        ("call: 'sum(v) AS s', rows: [-1, -2]", "ends before it begins"),
+        ("call: 'sum(v) AS s', range: [-10, -1]", "write durations"),
+        ("call: 'lead(v, 0) AS s'", "lead reads later rows"),
+    ] {
+        let job = format!(
+            "name: job\noperators:
+- {{uid: read, kind: rows, columns: 'v BIGINT'}}
+- {{uid: step, kind: over, input: read, emit: on_arrival, calls: [{{{call}}}]}}
+- {{uid: out, kind: out, input: step}}"
+        );
+        let problems = format!("{:?}", support::planned(&job).err());
+        assert!(problems.contains(reason), "{call}: {problems}");
+    }
+}
+
+#[test]
+fn state_fits_only_a_frame_with_the_same_ends() {
+    let settings = |frame| format!("kind: over, partition: [k], calls: [{{call: 'sum(v) AS s', {frame}}}]");
+    for (was, is, fits) in [
+        ("rows: 3", "rows: [-3, 0]", true),
+        ("range: unbounded", "range: [unbounded, 0]", true),
+        ("range: [-1 min, -1 s]", "range: [-60 s, -1000 ms]", true),
+        ("rows: 3", "rows: [-3, -1]", false),
+        ("rows: [-3, -1]", "rows: [-3, -2]", false),
+        ("range: [-1 min, -1 s]", "range: 1 min", false),
+        ("range: [unbounded, -1 s]", "range: [unbounded, -2 s]", false),
+    ] {
+        let refused = refused_changes((APPENDING, &settings(was)), (APPENDING, &settings(is)));
+        assert_eq!(refused, if fits { vec![] } else { vec!["calls"] }, "from {was} to {is}");
+    }
 }
 
 #[test]
@@ -235,6 +302,23 @@ fn rows_of_one_time_keep_their_order_over_spills_and_restores() {
 }
 
 #[test]
+fn calls_with_gaps_come_and_go_beside_one_that_stays() {
+    let stays = "sum(v) AS s; rows -2 to -1";
+    let other = "count(*) AS n; rows unbounded to -1";
+    for (before, after, expected) in [
+        (&[other, stays][..], &[stays][..], ["a 4 3 3", "a 8 4 6"]),
+        (&[stays], &[other, stays], ["a 4 3 0 3", "a 8 4 1 6"]),
+    ] {
+        let [mut old, mut new] = [before, after].map(|calls| runner(INPUT, calls, &[], 9));
+        old.run("rows a 1 1 | a 2 2\nwm 2");
+        new.restore(old.snapshot(), EventTime(2_000_000)).expect("the state fits");
+        new.batch(0, Batch::new(read_rows(&schema(INPUT), "a 4 3\na 8 4"), 0));
+        new.watermark(EventTime::MAX);
+        assert_eq!(new.recorder.rows(OutputTag::Main), expected);
+    }
+}
+
+#[test]
 fn call_that_was_added_begins_empty() {
     let mut old = runner(INPUT, &["sum(v) AS s; rows 5"], &[], 9);
     old.run("rows a 1 1 | a 2 2\nwm 1");
@@ -288,23 +372,25 @@ const MODELS: [(&str, FrameModel); 11] = [
     ("last(v)", |values| values.last().copied()),
 ];
 
-/// Whether a frame is a range, and its length.
-type RandomFrame = (bool, Option<i64>);
+/// Whether a frame is a range, and how far before the current row it begins and ends.
+type RandomFrame = (bool, Option<i64>, i64);
 
 fn values() -> impl Strategy<Value = Option<i64>> {
     prop::option::weighted(0.9, (-4i64..5).prop_map(|value| value * 50))
 }
 
 fn frames() -> impl Strategy<Value = RandomFrame> {
-    (any::<bool>(), prop::option::weighted(0.8, 0i64..16))
+    let parts = (any::<bool>(), prop::option::weighted(0.8, 0i64..16), prop_oneof![Just(0), 1i64..8]);
+    parts.prop_map(|(is_range, length, gap)| (is_range, length.map(|length| length + gap), gap))
 }
 
-fn calls_over((is_range, length): RandomFrame) -> Vec<String> {
-    let frame = match (is_range, length) {
-        (true, Some(length)) => format!("range {length} us"),
-        (false, Some(length)) => format!("rows {length}"),
-        (true, None) => "range unbounded".to_owned(),
-        (false, None) => "rows unbounded".to_owned(),
+fn calls_over((is_range, length, gap): RandomFrame) -> Vec<String> {
+    let (kind, unit) = if is_range { ("range", " us") } else { ("rows", "") };
+    let frame = match (length, gap) {
+        (Some(length), 0) => format!("{kind} {length}{unit}"),
+        (Some(length), _) => format!("{kind} -{length}{unit} to -{gap}{unit}"),
+        (None, 0) => format!("{kind} unbounded"),
+        (None, _) => format!("{kind} unbounded to -{gap}{unit}"),
     };
     MODELS.iter().enumerate().map(|(at, (call, _))| format!("{call} AS c{at}; {frame}")).collect()
 }
@@ -312,11 +398,11 @@ fn calls_over((is_range, length): RandomFrame) -> Vec<String> {
 const NUMBERING: [&str; 4] = ["lag(v, 2) AS p", "row_number() AS n", "rank() AS r", "dense_rank() AS d"];
 
 /// The results for the rows of one key, which are in order.
-fn model(rows: &[RandomRow], (is_range, length): RandomFrame) -> impl Iterator<Item = String> {
+fn model(rows: &[RandomRow], (is_range, length, gap): RandomFrame) -> impl Iterator<Item = String> {
     rows.iter().enumerate().map(move |(at, (key, value, time))| {
         let is_in = |(other, row): &(usize, &RandomRow)| {
             let distance = if is_range { time - row.2 } else { at as i64 - *other as i64 };
-            (0..=length.unwrap_or(i64::MAX)).contains(&distance)
+            (gap..=length.unwrap_or(i64::MAX)).contains(&distance)
         };
         let values: Vec<i64> = rows.iter().enumerate().filter(is_in).filter_map(|(_, row)| row.1).collect();
         let earlier: Vec<i64> = rows.iter().map(|row| row.2).filter(|other| other < time).collect();
@@ -339,7 +425,7 @@ fn print_row(_input: usize, (key, value, time): RandomRow) -> String {
 }
 
 proptest! {
-    #![proptest_config(weir_testkit::cases(60))]
+    #![proptest_config(weir_testkit::cases(120))]
     /// Rows in any order and batches, with true watermarks, spills and a time to live.
     #[test]
     fn results_are_those_of_frames_computed_anew(
@@ -375,10 +461,49 @@ proptest! {
         let whole = |row: &String| row.replace(".0 ", " ");
         prop_assert_eq!(found.iter().map(whole).collect::<Vec<_>>(), expected);
     }
+
+    /// Rows of one key in any order, with spills and restores between their batches.
+    #[test]
+    fn results_on_arrival_are_those_of_the_rows_so_far(
+        rows in prop::collection::vec((values(), -3i64..4), 1..60),
+        frame in frames(),
+        cut in 1usize..12,
+    ) {
+        let start = || runner(INPUT, &calls_over(frame), &[("emit", "on_arrival")], 9);
+        let rows: Vec<RandomRow> =
+            (3..).zip(rows).map(|(time, (value, jitter))| (Some(0), value, time + jitter)).collect();
+        let (mut runner, mut found) = (start(), Vec::new());
+        for (at, batch) in rows.chunks(cut).enumerate() {
+            let texts: Vec<String> = batch.iter().map(|row| print_row(0, *row)).collect();
+            runner.batch(0, Batch::new(read_rows(&schema(INPUT), &texts.join("\n")), 0));
+            if at % 3 == 1 {
+                runner.operator().spill().expect("the store is there");
+            }
+            if at % 2 == 1 {
+                found.extend(runner.recorder.rows(OutputTag::Main));
+                let tables = runner.snapshot();
+                runner = start();
+                runner.restore(tables, EventTime::MIN).expect("the state fits");
+            }
+        }
+        found.extend(runner.recorder.rows(OutputTag::Main));
+        let mut arrived: Vec<RandomRow> = Vec::new();
+        let mut expected = Vec::new();
+        for (key, value, time) in rows {
+            arrived.push((key, value, arrived.last().map_or(time, |newest| time.max(newest.2))));
+            expected.extend(model(&arrived, frame).last());
+        }
+        let results = |row: &String| {
+            let results = row.split(' ').skip(3).take(MODELS.len());
+            Vec::from_iter(results.map(|result| result.trim_end_matches(".0").to_owned()))
+        };
+        let [found, expected] = [found, expected].map(|rows| Vec::from_iter(rows.iter().map(results)));
+        prop_assert_eq!(found, expected);
+    }
 }
 
 proptest! {
-    #![proptest_config(weir_testkit::cases(16))]
+    #![proptest_config(weir_testkit::cases(24))]
     #[test]
     fn restore_at_another_parallelism_changes_nothing(
         run in runs(1, |input, (key, value, time)| print_row(input, (key, value, time / 4 * 4))),

@@ -215,6 +215,8 @@ pub(super) struct Over {
     pub(super) partition: Vec<Scalar>,
     pub(super) time: String,
     pub(super) calls: Vec<(Call, Frame)>,
+    /// Whether rows do not wait for the watermark, although the time is an event time.
+    pub(super) skips_watermark: bool,
 }
 
 /// How far back from the current row a call looks; `None` is unbounded.
@@ -223,6 +225,10 @@ pub(super) enum Frame {
     Rows(Option<i64>),
     /// **Units**: microseconds.
     Range(Option<i64>),
+    /// As `Rows`, but it ends so many rows before the current one.
+    RowsBefore(Option<i64>, i64),
+    /// As `Range`, but it ends so long before the current row.
+    RangeBefore(Option<i64>, i64),
 }
 
 /// Numbers the rows of each partition, and keeps those after `offset` and up to `last`.
@@ -531,9 +537,9 @@ impl Ready {
 }
 
 impl Over {
-    /// Whether a frame is a length of time.
+    /// Whether a frame has an end that is a length of time away.
     pub(super) fn has_range(&self) -> bool {
-        self.calls.iter().any(|(_, frame)| matches!(frame, Frame::Range(Some(_))))
+        self.calls.iter().any(|(_, frame)| matches!(frame, Frame::Range(Some(_)) | Frame::RangeBefore(..)))
     }
 }
 

@@ -93,6 +93,11 @@ fn time_attributes_choose_the_operators() {
 }
 
 #[test]
+fn over_emits_on_arrival_and_has_frames_that_end_before_the_row() {
+    check(include_str!("tests/over.txt"), expect_file!["tests/over.txt"]);
+}
+
+#[test]
 fn late_rows_correct_a_step_or_it_is_refused() {
     let mut session = declared();
     let script = "SET 'table.exec.emit.allow-lateness' = '6 h';

@@ -236,13 +236,14 @@ fn state(operator: &PlannedOperator, catalog: &dyn Catalog) -> Option<String> {
         }
         Kind::Lookup(_) => "nothing in checkpoints; its cache is in memory".to_owned(),
         Kind::Over(over) if over.order_by.is_some() => "all rows, until the input ends".to_owned(),
-        Kind::Over(_) => {
-            let (partition, ttl) = (said("partition"), ttl("state_ttl"));
-            format!("rows until the watermark; the frames of each partition {partition}, {ttl}")
+        Kind::Over(over) => {
+            let waiting = if over.is_on_arrival { "" } else { "rows until the watermark; " };
+            format!("{waiting}the frames of each partition {}, {}", said("partition"), ttl("state_ttl"))
         }
         Kind::Pattern(_) => state_of_pattern(get("within"), get("state_ttl")),
         Kind::Geofence(_) => format!("positions until the watermark; the stays of each key {}", said("key")),
         Kind::AppendOnly(_) => "each result, until the allowed lateness has passed".to_owned(),
+        Kind::KeptIds(_) => "each pushed id, until its 'id-ttl' has passed".to_owned(),
         Kind::FencesCheck(_) => "all fences".to_owned(),
         Kind::FinalRows(_) | Kind::LastRows(_) => "all rows of the result, until the input ends".to_owned(),
         Kind::Changelog(rows) if rows.feeder == Some(Feeder::Retracts) => return None,

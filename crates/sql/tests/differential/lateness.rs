@@ -24,9 +24,11 @@ const VIEWS: &str = "
 
 /// Their results are corrected rows: a key and a number. No two rows are exactly the gap of a session apart,
 /// because the watermark between them would decide whether they share one.
-const CORRECTED: [&str; 14] = [
+const CORRECTED: [&str; 15] = [
     "SELECT k, total FROM tens WHERE total > 6",
     "SELECT k, step FROM steps",
+    "SELECT k, SUM(v) OVER (PARTITION BY k ORDER BY ts
+    RANGE BETWEEN INTERVAL '12' SECOND PRECEDING AND INTERVAL '2' SECOND PRECEDING) FROM t0",
     "SELECT k, SUM(step) FROM HOP(TABLE steps, DESCRIPTOR(ts), INTERVAL '5' SECOND, INTERVAL '10' SECOND)
     GROUP BY k, window_start, window_end",
     "SELECT k, COUNT(*) FROM (SELECT * FROM steps WHERE step <> 0)
@@ -114,6 +116,26 @@ fn insert(version: &str, query: &str) -> String {
         "{LATENESS} CREATE TABLE `result` (k INT, n BIGINT)
         WITH ('connector' = 'blackhole', 'weir.sink.results' = '{version}'); INSERT INTO `result` {query}"
     )
+}
+
+#[test]
+fn over_on_arrival_finds_no_row_late_and_agrees_on_sorted_rows() {
+    let query = |hint: &str| {
+        format!(
+            "SELECT {hint} k, ts, RANK() OVER w, LAG(v) OVER w, SUM(v) OVER w,
+              AVG(v) OVER (w RANGE BETWEEN INTERVAL '9' SECOND PRECEDING AND INTERVAL '2' SECOND PRECEDING),
+              STDDEV_POP(v) OVER (w ROWS BETWEEN 4 PRECEDING AND 1 PRECEDING),
+              COUNT(DISTINCT v) OVER (w ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING)
+            FROM t0 WINDOW w AS (PARTITION BY k ORDER BY ts)"
+        )
+    };
+    let (waiting, on_arrival) = (query(""), query("/*+ OVER_ON_ARRIVAL */"));
+    for seed in seeds() {
+        let expected = rows(&waiting, seed, 0);
+        assert_eq!(rows(&on_arrival, seed, 0), expected, "seed {seed}");
+        assert_eq!(rows(&on_arrival, seed, DELAY_MAX).len(), expected.len(), "seed {seed}");
+        assert!(rows(&waiting, seed, DELAY_MAX).len() < expected.len(), "seed {seed}: no row is late");
+    }
 }
 
 #[test]

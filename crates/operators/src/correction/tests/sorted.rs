@@ -30,6 +30,9 @@ const LATENESS: &str = ", allowed_lateness: 60 us";
 const LAG: &str = "kind: over, partition: [k], calls: [{call: 'lag(v) AS before'}]";
 const FRAMES: &str = "kind: over, partition: [k], state_ttl: 30 us, calls: [{call: 'sum(v) AS s', rows: 2}, \
     {call: 'count(DISTINCT v) AS d', range: 10 us}, {call: 'rank() AS r'}]";
+const FRAMES_BEFORE: &str = "kind: over, partition: [k], state_ttl: 30 us, calls: [\
+    {call: 'sum(v) AS s', rows: [-3, -1]}, {call: 'count(DISTINCT v) AS d', range: [-10 us, -3 us]}, \
+    {call: 'max(v) AS m', range: [unbounded, -1 us]}]";
 const FIRST: &str = "kind: first_by_key, key: [k, v], ties: first";
 const FIRST_AGAIN: &str = "kind: first_by_key, key: [k], state_ttl: 8 us";
 const RISE: &str = "kind: pattern, partition: [k], pattern: 'A B+ C', within: 40 us, emit_timeout: true, \
@@ -326,6 +329,7 @@ macro_rules! equal_to_sorted_input {
 
 equal_to_sorted_input! {
     frames: [FRAMES],
+    frames_that_end_before_the_row: [FRAMES_BEFORE],
     first_rows: [FIRST],
     first_rows_with_ttl: [FIRST_AGAIN],
     matches_with_timeouts: [RISE],

@@ -11,6 +11,7 @@ use weir_operator_api::Result;
 use super::{Call, Fold, Method};
 use crate::over::blocks::Blocks;
 use crate::over::collected::Collected;
+use crate::over::frame_column;
 use crate::over::picks::Picks;
 use crate::over::totals::{Ranks, Totals};
 use crate::state_view::{Columns, column};
@@ -28,7 +29,7 @@ impl StoredFrames {
         let (numbers, mut results) =
             (column(rows, "rows")?.as_primitive::<Int64Type>().values(), Columns::new());
         for call in &self.0 {
-            let queues = column(rows, &format!("call.{}", call.name))?.as_binary::<i32>();
+            let queues = column(rows, &frame_column(&call.name))?.as_binary::<i32>();
             let stored = Stored { queues, numbers, word_count: call.word_count() };
             // Only `lag` looks at it, and at the position.
             let length = if let Frame::Rows(length) = call.frame { length } else { None };

@@ -1,6 +1,9 @@
 //! Binds functions with `OVER`. Aggregates and `LAG` that follow a time attribute, within one partition,
 //! share an operator; other orders are [`by_value`]. A rank may have any order; a filter on it later makes it
 //! a Top-N or a deduplication. What a stream cannot have, a batch computes [`at_end`].
+//!
+//! With the hint [`ON_ARRIVAL`] the functions that follow event time do not wait for the watermark. Ranks by
+//! that time then share the operator too, because a deduplication would wait.
 
 mod at_end;
 mod by_value;
@@ -14,14 +17,20 @@ use super::group::{self, aggregate, result_name};
 use super::rows::{Rows, arguments, called, parts};
 use super::{Binder, ordering};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::query::ast::Select;
+use crate::query::ast::{Hint, Select};
 use crate::query::formula::{column_of, free_name, named, number};
-use crate::query::plan::{Call, Frame, NodeId, Op, Ordering, Over, Rank};
+use crate::query::plan::{Call, Frame, NodeId, Op, Ordering, Over, Rank, Time};
 use crate::scalar::{self, Scalar};
+use crate::settings::ALLOW_LATENESS;
 use crate::sql_type::SqlType;
 use crate::unknown_name;
 
 const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
+
+const ENDS_BEFORE_START: &str = "this frame ends before it begins; write BETWEEN its first row AND its last";
+
+/// The hint by which the functions of a `SELECT` give each row its result at once.
+pub(super) const ON_ARRIVAL: &str = "OVER_ON_ARRIVAL";
 
 /// What follows `OVER`.
 struct Window {
@@ -33,6 +42,8 @@ struct Window {
 /// The functions of one `SELECT`, by the nodes that they become.
 #[derive(Default)]
 struct Found {
+    /// Whether the hint [`ON_ARRIVAL`] applies to them.
+    is_on_arrival: bool,
     overs: Vec<Over>,
     ranks: Vec<(Position, Rank)>,
     by_values: Vec<ByValue>,
@@ -42,7 +53,21 @@ pub(super) fn has_over(expr: &Expr) -> bool {
     called(expr).is_some_and(|(_, call)| call.over.is_some())
 }
 
+fn arrival_hint(select: &Select) -> Option<&Hint> {
+    select.hints.iter().find(|hint| hint.name == ON_ARRIVAL)
+}
+
 impl<'a> Binder<'a> {
+    /// For a `SELECT` that has no function to which the hint [`ON_ARRIVAL`] applies.
+    pub(super) fn warn_of_arrival_hint(&mut self, select: &Select) {
+        if let Some(hint) = arrival_hint(select) {
+            let reason = format!(
+                "the hint {ON_ARRIVAL} has no effect here: put it in the SELECT that has OVER by event time"
+            );
+            self.warnings.push(SqlProblem::new(hint.position, reason));
+        }
+    }
+
     /// All partitions are cut further by `keys`.
     pub(super) fn window_functions(
         &mut self,
@@ -74,15 +99,28 @@ impl<'a> Binder<'a> {
         exprs: &[&Expr],
         keys: &[Scalar],
     ) -> Result<()> {
-        let (mut found, mut planned) = (Found::default(), Vec::new());
+        let is_batch = self.is_batch(rows.node);
+        let mut found =
+            Found { is_on_arrival: !is_batch && arrival_hint(select).is_some(), ..Found::default() };
+        let (mut planned, mut has_early_end, mut has_user_aggregate) = (Vec::new(), false, false);
         for expr in parts(exprs.iter().copied(), has_over) {
             let Some((name, call)) = called(&expr) else { continue };
             let window = window_of(rows, call, select, keys)?;
+            let end = window.frame.as_ref().and_then(|frame| frame.end_bound.as_ref());
+            has_early_end |= matches!(end, Some(WindowFrameBound::Preceding(_)));
+            has_user_aggregate |= rows.is_user_aggregate(&name);
             let value = self.at(call.name.span(), |binder| match RANKS.contains(&&*name.to_lowercase()) {
                 true => binder.rank(rows.node, (&name, call), window, &mut found),
                 false => binder.over(rows, (&name, call), window, &mut found),
             })?;
             planned.push((expr, value));
+        }
+        // Savepoints of batches have such frames at the end, where only the aggregates of users cannot run.
+        if is_batch && has_early_end && !has_user_aggregate {
+            return Err(self.plan.problem("a batch computes a frame that ends before the row at its end"));
+        }
+        if !is_batch && !found.overs.iter().any(|over| over.skips_watermark) {
+            self.warn_of_arrival_hint(select);
         }
         // A range of processing time replaces the event time, so it comes last.
         found.overs.sort_by_key(Over::has_range);
@@ -112,6 +150,14 @@ impl<'a> Binder<'a> {
         let Some(function) = function.filter(|_| is_plain && !order.is_empty()) else {
             return Err(self.plan.problem(format!("write {name}() OVER ([PARTITION BY ...] ORDER BY ...)")));
         };
+        if found.is_on_arrival
+            && let Ok(time) = self.time_order(node, name, &order)
+            && self.skips_watermark(node, &time, found)?
+        {
+            let over = Over { partition, time, calls: Vec::new(), skips_watermark: true };
+            let call = Call::new(function, Vec::new(), column_of("", &number(0)));
+            return Ok(found.add(&over, (call, Frame::Rows(None)), |name| self.plan.facts(node).has(name)));
+        }
         let column = free_name(function, |name| self.plan.facts(node).has(name) || found.has(name));
         let value = named(&column, &number(0));
         let rank = Rank { function, partition, order, column, offset: 0, last: None };
@@ -157,13 +203,29 @@ impl<'a> Binder<'a> {
             }
             Err(problem) => return Err(problem),
         };
-        let over = Over { partition, time, calls: Vec::new() };
+        let skips_watermark = self.skips_watermark(rows.node, &time, found)?;
+        let over = Over { partition, time, calls: Vec::new(), skips_watermark };
         let mut register = |call: Call| found.add(&over, (call, frame), |name| facts.has(name));
         if name == "LAG" {
             Ok(register(self.lag(rows, call)?))
         } else {
             aggregate(rows, (name, call), &mut register)
         }
+    }
+
+    /// Whether the hint [`ON_ARRIVAL`] changes a function that follows this time attribute.
+    fn skips_watermark(&self, node: NodeId, time: &str, found: &Found) -> Result<bool> {
+        let facts = self.plan.facts(node);
+        if !found.is_on_arrival || facts.times.get(time) == Some(&Time::Processing) {
+            return Ok(false);
+        }
+        if facts.is_corrected {
+            return Err(self.plan.problem(format!(
+                "with {ON_ARRIVAL} a result is never corrected, but late rows correct this input: leave the \
+                 hint out, or RESET '{ALLOW_LATENESS}' for this query"
+            )));
+        }
+        Ok(true)
     }
 
     /// The time attribute that a function follows.
@@ -296,23 +358,35 @@ fn spec_of(call: &Function, select: &Select) -> Result<WindowSpec> {
 
 fn frame(frame: Option<&WindowFrame>) -> Result<Frame> {
     let Some(WindowFrame { units, start_bound, end_bound }) = frame else { return Ok(Frame::Range(None)) };
-    let found = match (units, start_bound) {
-        _ if end_bound.as_ref().is_some_and(|end| *end != WindowFrameBound::CurrentRow) => None,
-        (WindowFrameUnits::Rows, WindowFrameBound::CurrentRow) => Some(Frame::Rows(Some(0))),
-        (WindowFrameUnits::Range, WindowFrameBound::CurrentRow) => Some(Frame::Range(Some(0))),
-        (WindowFrameUnits::Rows, WindowFrameBound::Preceding(None)) => Some(Frame::Rows(None)),
-        (WindowFrameUnits::Range, WindowFrameBound::Preceding(None)) => Some(Frame::Range(None)),
-        (WindowFrameUnits::Rows, WindowFrameBound::Preceding(Some(rows))) => {
-            whole_number(rows).map(|rows| Frame::Rows(Some(rows)))
-        }
-        (WindowFrameUnits::Range, WindowFrameBound::Preceding(Some(length))) => {
-            scalar::interval_us(length)?.filter(|us| *us >= 0).map(|us| Frame::Range(Some(us)))
-        }
-        _ => None,
+    let wrong = || {
+        let reason = "on a stream, each end of a frame is the CURRENT ROW, or a number of ROWS or an \
+                      interval of RANGE PRECEDING; it may also begin at UNBOUNDED PRECEDING";
+        SqlProblem::new(Position::default(), reason)
     };
-    let reason = "a frame begins a number of ROWS, an interval of RANGE, or UNBOUNDED PRECEDING, \
-                  and ends with the CURRENT ROW";
-    found.ok_or_else(|| SqlProblem::new(Position::default(), reason))
+    let distance = |bound: &WindowFrameBound| {
+        let found = match (units, bound) {
+            (_, WindowFrameBound::CurrentRow) => Some(0),
+            (WindowFrameUnits::Rows, WindowFrameBound::Preceding(Some(rows))) => whole_number(rows),
+            (WindowFrameUnits::Range, WindowFrameBound::Preceding(Some(length))) => {
+                scalar::interval_us(length)?.filter(|us| *us >= 0)
+            }
+            _ => None,
+        };
+        found.ok_or_else(wrong)
+    };
+    let is_unbounded = *start_bound == WindowFrameBound::Preceding(None);
+    let from = if is_unbounded { None } else { Some(distance(start_bound)?) };
+    let to = end_bound.as_ref().map_or(Ok(0), distance)?;
+    if from.is_some_and(|from| from < to) {
+        return Err(SqlProblem::new(Position::default(), ENDS_BEFORE_START));
+    }
+    match (units, to) {
+        (WindowFrameUnits::Rows, 0) => Ok(Frame::Rows(from)),
+        (WindowFrameUnits::Rows, _) => Ok(Frame::RowsBefore(from, to)),
+        (WindowFrameUnits::Range, 0) => Ok(Frame::Range(from)),
+        (WindowFrameUnits::Range, _) => Ok(Frame::RangeBefore(from, to)),
+        (WindowFrameUnits::Groups, _) => Err(wrong()),
+    }
 }
 
 fn whole_number(expr: &Expr) -> Option<i64> {

@@ -10,7 +10,7 @@ use super::call;
 use super::correlation::Outer;
 use super::join::UNCERTAIN;
 use super::mistakes::mistakes;
-use super::over::has_over;
+use super::over::{ON_ARRIVAL, has_over};
 use super::rows::{Field, Rows, bare, first_parts, parts, reads_outer, ungrouped};
 use super::{Binder, Relation, carried, orderings};
 use crate::limits::{RELATION_COLUMNS_MAX, has_too_large, too_large, too_wide};
@@ -69,6 +69,8 @@ impl<'a> Binder<'a> {
             rows.aliases = new_names(select, &mut rows);
             self.window_functions(&mut rows, select, &shown, &keys)?;
             rows.aliases.clear();
+        } else {
+            self.warn_of_arrival_hint(select);
         }
         rows.outer.extend(outer.iter().flat_map(|outer| outer.fields.clone()));
         self.calls(&mut rows, call::items(select))?;
@@ -175,6 +177,15 @@ impl<'a> Binder<'a> {
     fn lifetimes(&mut self, select: &Select) -> Result<Lifetimes> {
         let mut lifetimes = Lifetimes::new();
         for hint in &select.hints {
+            if hint.name == ON_ARRIVAL {
+                if hint.options.is_empty() {
+                    continue;
+                }
+                return Err(SqlProblem::new(
+                    hint.position,
+                    format!("the hint {ON_ARRIVAL} takes no options"),
+                ));
+            }
             if hint.name != "STATE_TTL" {
                 self.warnings.push(SqlProblem::new(
                     hint.position,

@@ -251,8 +251,9 @@ impl Emitter<'_> {
 
     pub(super) fn over(&mut self, step: Step<'_>, over: &Over, mut stream: Stream) -> Stream {
         let facts = self.input_facts(step, 0);
-        let is_on_arrival = facts.times.get(&over.time) == Some(&Time::Processing);
-        if !is_on_arrival || over.has_range() {
+        let is_processing_time = facts.times.get(&over.time) == Some(&Time::Processing);
+        let is_on_arrival = is_processing_time || over.skips_watermark;
+        if !is_processing_time || over.has_range() {
             self.set_clock(&mut stream, facts, &over.time, 0);
         } else if stream.clock.is_none() && self.settings.state_ttl_us().is_some() {
             self.follow_wall_clock(&mut stream);
@@ -274,13 +275,7 @@ impl Emitter<'_> {
         let mut input = stream.clone();
         let functions = carried(calls.iter().map(|(call, _)| call));
         let calls = calls.drain(..).map(|(call, frame)| {
-            let frame = match *frame {
-                Frame::Rows(Some(rows)) => ("rows", Value::Integer(rows)),
-                Frame::Range(Some(us)) => ("range", duration(us)),
-                // Rows that arrive one after the other have no peers.
-                Frame::Range(None) if !is_on_arrival => ("range", text("unbounded")),
-                Frame::Rows(None) | Frame::Range(None) => ("rows", text("unbounded")),
-            };
+            let frame = frame_setting(*frame, is_on_arrival);
             let call = ("call", text(call_text(call, &input, &mut stream)));
             Value::Map(
                 [call, frame]
@@ -290,9 +285,8 @@ impl Emitter<'_> {
             )
         });
         let (calls, ttl_us) = (Value::List(calls.collect()), self.settings.state_ttl_us());
-        if !over.partition.is_empty()
-            && over.calls.iter().any(|(_, frame)| !matches!(frame, Frame::Range(Some(_))))
-        {
+        let expires = |frame: &Frame| matches!(frame, Frame::Range(Some(_)) | Frame::RangeBefore(Some(_), _));
+        if !over.partition.is_empty() && !over.calls.iter().all(|(_, frame)| expires(frame)) {
             self.warn_of_growth(step, ttl_us, "this keeps every partition");
         }
         let emit = if is_on_arrival { text("on_arrival") } else { Value::Null };
@@ -534,7 +528,24 @@ impl Emitter<'_> {
 /// Numbers rows in the order of time.
 fn running(function: &'static str, partition: &[Scalar], time: &str, column: &str) -> Over {
     let call = Call::new(function, Vec::new(), column_of(column, &number(0)));
-    Over { partition: partition.to_vec(), time: time.to_owned(), calls: vec![(call, Frame::Rows(None))] }
+    let calls = vec![(call, Frame::Rows(None))];
+    Over { partition: partition.to_vec(), time: time.to_owned(), calls, skips_watermark: false }
+}
+
+/// The setting that gives a call of `over` its frame.
+fn frame_setting(frame: Frame, is_on_arrival: bool) -> (&'static str, Value) {
+    let ends = |from: Option<i64>, to: i64, before: fn(i64) -> Value| {
+        Value::List(vec![from.map_or(text("unbounded"), before), before(to)])
+    };
+    match frame {
+        Frame::Rows(Some(rows)) => ("rows", Value::Integer(rows)),
+        Frame::Range(Some(us)) => ("range", duration(us)),
+        // Rows that arrive one after the other have no peers.
+        Frame::Range(None) if !is_on_arrival => ("range", text("unbounded")),
+        Frame::Rows(None) | Frame::Range(None) => ("rows", text("unbounded")),
+        Frame::RowsBefore(from, to) => ("rows", ends(from, to, |rows| Value::Integer(-rows))),
+        Frame::RangeBefore(from, to) => ("range", ends(from, to, |us| duration(-us))),
+    }
 }
 
 /// The setting with the functions in Python that these calls need, each once.

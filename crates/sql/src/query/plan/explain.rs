@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Call, Frame, Items, Method, NodeId, Op, Ordering, OverAtEnd, Plan, Ranking, Span, Windowing};
+use super::{
+    Call, Frame, Items, Method, NodeId, Op, Ordering, Over, OverAtEnd, Plan, Ranking, Span, Windowing,
+};
 use crate::job::duration;
 use crate::query::formula::all_of;
 use crate::scalar::{Scalar, quoted};
@@ -71,15 +73,7 @@ impl Plan<'_> {
                 let calls = list(aggregate.calls.iter().filter(is_needed).map(call));
                 format!("Aggregate{} by [{}] {calls}", span(&aggregate.span), items(&aggregate.keys))
             }
-            Op::Over(over) => {
-                let calls =
-                    over.calls.iter().filter(|(one, _)| is_needed(&one)).map(|(one, frame)| match frame {
-                        Frame::Rows(Some(rows)) => format!("{} over {rows} rows", call(one)),
-                        Frame::Range(Some(us)) => format!("{} over {}", call(one), length(*us)),
-                        Frame::Rows(None) | Frame::Range(None) => call(one),
-                    });
-                format!("Over by [{}] in order of {}: {}", values(&over.partition), over.time, list(calls))
-            }
+            Op::Over(over) => over_in_time(over, needed),
             Op::OverAtEnd(over) => over_at_end(over, needed),
             Op::Timed(time) => format!("Final rows, timed by {time}"),
             Op::Rank(rank) => {
@@ -122,6 +116,25 @@ fn span(span: &Span) -> String {
         Span::Attached { .. } => " in the windows of its input".to_owned(),
         Span::Early { .. } => " with early results".to_owned(),
     }
+}
+
+fn over_in_time(over: &Over, needed: &BTreeSet<String>) -> String {
+    let calls = over.calls.iter().filter(|(one, _)| needed.contains(&one.result.name));
+    let calls = calls.map(|(one, frame)| match *frame {
+        Frame::Rows(Some(rows)) => format!("{} over {rows} rows", call(one)),
+        Frame::Range(Some(us)) => format!("{} over {}", call(one), length(us)),
+        Frame::Rows(None) | Frame::Range(None) => call(one),
+        Frame::RowsBefore(from, to) => {
+            let from = from.map_or("unbounded".to_owned(), |rows| rows.to_string());
+            format!("{} over {from} to {to} rows before", call(one))
+        }
+        Frame::RangeBefore(from, to) => {
+            let from = from.map_or("unbounded".to_owned(), length);
+            format!("{} over {from} to {} before", call(one), length(to))
+        }
+    });
+    let order = if over.skips_watermark { "on arrival, timed by" } else { "in order of" };
+    format!("Over by [{}] {order} {}: {}", values(&over.partition), over.time, list(calls))
 }
 
 fn over_at_end(over: &OverAtEnd, needed: &BTreeSet<String>) -> String {

@@ -28,7 +28,7 @@ impl Op {
                 Span::Attached { end } => Some(end),
                 Span::Unbounded { .. } | Span::Early { .. } => None,
             },
-            Op::Over(over) => Some(&over.time),
+            Op::Over(over) if !over.skips_watermark => Some(&over.time),
             Op::Rank(rank) => match rank.ranking(input) {
                 Ranking::Running(time) | Ranking::First(time) => Some(time),
                 _ => None,

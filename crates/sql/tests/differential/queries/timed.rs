@@ -140,11 +140,24 @@ impl Generator<'_> {
     fn frame(&mut self, has_order: bool) -> (String, String) {
         let between = |unit: &str, start: &str| format!(" {unit} BETWEEN {start} PRECEDING AND CURRENT ROW");
         let (length, count) = (interval(self.dice.between(1, RANGE_MAX)), self.dice.between(0, 3));
+        let before = |unit: &str, start: &str, end: &str| {
+            format!(" {unit} BETWEEN {start} PRECEDING AND {end} PRECEDING")
+        };
+        let second = interval(1);
         match self.dice.below(if has_order { 8 } else { 4 }) {
             0 => (String::new(), "a.ts <= o.ts".to_owned()),
+            1 if count < 2 => (before("RANGE", "UNBOUNDED", &second), format!("a.ts <= o.ts - {second}")),
             1 => (between("RANGE", "UNBOUNDED"), "a.ts <= o.ts".to_owned()),
-            2 | 3 => (between("RANGE", &length), format!("a.ts BETWEEN o.ts - {length} AND o.ts")),
+            2 => (
+                before("RANGE", &length, &second),
+                format!("a.ts BETWEEN o.ts - {length} AND o.ts - {second}"),
+            ),
+            3 => (between("RANGE", &length), format!("a.ts BETWEEN o.ts - {length} AND o.ts")),
+            4 if count < 2 => (before("ROWS", "UNBOUNDED", "1"), "a.n < o.n".to_owned()),
             4 => (between("ROWS", "UNBOUNDED"), "a.n <= o.n".to_owned()),
+            5 if count > 0 => {
+                (before("ROWS", &count.to_string(), "1"), format!("a.n BETWEEN o.n - {count} AND o.n - 1"))
+            }
             _ => (between("ROWS", &count.to_string()), format!("a.n BETWEEN o.n - {count} AND o.n")),
         }
     }

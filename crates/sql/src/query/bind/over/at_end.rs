@@ -3,7 +3,7 @@
 
 use sqlparser::ast::{Expr, Function, Spanned, WindowFrame, WindowFrameBound, WindowFrameUnits};
 
-use super::{RANKS, Window, found_or_added, has_over, whole_number, window_of};
+use super::{ENDS_BEFORE_START, RANKS, Window, found_or_added, has_over, whole_number, window_of};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::ast::Select;
 use crate::query::bind::Binder;
@@ -73,7 +73,7 @@ impl<'a> Binder<'a> {
         }
         if rows.is_user_aggregate(name) {
             return Err(self.plan.problem(format!(
-                "{name} needs ORDER BY a time attribute, and a frame that ends with the CURRENT ROW"
+                "{name} needs ORDER BY a time attribute, and a frame that ends with the CURRENT ROW or before"
             )));
         }
         if scalar::is_aggregate(name) {
@@ -155,7 +155,7 @@ fn between(frame: Option<&WindowFrame>, order: &[Ordering]) -> Result<Between> {
     | (Following(_), CurrentRow)
     | (CurrentRow | Following(_), Preceding(_)) = (start, end)
     {
-        return Err(wrong("this frame ends before it begins; write BETWEEN its first row AND its last"));
+        return Err(wrong(ENDS_BEFORE_START));
     }
     let written = |bound: &WindowFrameBound| match bound {
         CurrentRow => Ok("0".to_owned()),

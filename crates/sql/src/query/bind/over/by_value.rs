@@ -35,6 +35,7 @@ pub(super) fn can_compute(name: &str, order: &[Ordering], frame: Frame) -> bool 
     let has_frame = match frame {
         Frame::Range(length) => length.is_none(),
         Frame::Rows(_) => !order.is_empty(),
+        Frame::RowsBefore(..) | Frame::RangeBefore(..) => false,
     };
     has_frame && ORDERLESS.split(' ').any(|known| known == name)
 }
