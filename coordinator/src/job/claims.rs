@@ -1,6 +1,6 @@
 //! Which job writes to which output. Two sinks once wrote to the same file and replaced each other's rows,
 //! and both jobs were FINISHED. So a running job claims the locations of its sinks, and a job that would
-//! write to a claimed location is refused.
+//! write to a claimed location is refused. The session of an MQTT source is claimed in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +11,8 @@ use weir_graph::plan::PlannedRole;
 use weir_operator_api::Registry;
 use weir_operator_api::connector::OutputLocation;
 
+use super::mqtt_sessions;
+
 /// The locations that the sinks of a job write to; cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OutputClaims(Arc<BTreeMap<OperatorUid, OutputLocation>>);
@@ -18,8 +20,8 @@ pub(crate) struct OutputClaims(Arc<BTreeMap<OperatorUid, OutputLocation>>);
 /// A sink whose location another job has claimed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "'{address}' belongs to sink '{holder_sink}' of job {} ('{}'), {}",
-    holder.id, holder.name, holder.advice()
+    "'{address}' belongs to {} '{holder_sink}' of job {} ('{}'), {}",
+    wording(address).role, holder.id, holder.name, holder.advice(wording(address).setting)
 )]
 pub(crate) struct OutputConflict {
     /// The sink that cannot write there.
@@ -40,14 +42,28 @@ pub(crate) struct ClaimHolder {
     pub(crate) has_unpublished_output: bool,
 }
 
+/// How messages speak of a claim.
+struct Wording {
+    role: &'static str,
+    usage: &'static str,
+    setting: &'static str,
+}
+
+fn wording(address: &str) -> Wording {
+    match address.starts_with(mqtt_sessions::SCHEME) {
+        true => Wording { role: "source", usage: "used", setting: "client_id" },
+        false => Wording { role: "sink", usage: "written", setting: "path" },
+    }
+}
+
 impl ClaimHolder {
-    fn advice(&self) -> String {
+    fn advice(&self, setting: &str) -> String {
         match self.has_unpublished_output {
-            false => "which has not ended: give another path, or end that job first".to_owned(),
+            false => format!("which has not ended: give another {setting}, or end that job first"),
             true => format!(
                 "which has failed with output that is committed and not visible yet: publish it \
                  ('weir publish {id}'), give it up ('weir cancel --abandon-output {id}'), or give another \
-                 path",
+                 {setting}",
                 id = self.id
             ),
         }
@@ -58,11 +74,13 @@ impl OutputClaims {
     /// Asks the connectors where the sinks of a plan write. May look at the disk.
     pub(crate) fn of(plan: &JobPlan, registry: &Registry) -> OutputClaims {
         let operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
-        let sinks = operators.filter(|operator| operator.role == PlannedRole::Sink);
+        let sinks = operators.clone().filter(|operator| operator.role == PlannedRole::Sink);
         let place =
             |kind: &str, settings| registry.sink(kind).and_then(|sink| sink.output_location(settings));
         let claims = sinks.filter_map(|sink| Some((sink.uid.clone(), place(&sink.kind, &sink.settings)?)));
-        OutputClaims(Arc::new(claims.collect()))
+        let sessions = operators
+            .filter_map(|source| Some((source.uid.clone(), mqtt_sessions::claim(source, registry)?)));
+        OutputClaims(Arc::new(claims.chain(sessions).collect()))
     }
 
     /// Sinks of the job that would overwrite each other's output.
@@ -70,11 +88,12 @@ impl OutputClaims {
         let mut problems = Vec::new();
         for (index, (sink, own)) in self.0.iter().enumerate() {
             if let Some((other, _)) = self.0.iter().take(index).find(|(_, theirs)| theirs.collides(own)) {
+                let Wording { role, usage, .. } = wording(&own.address);
                 let reason = format!(
-                    "'{}' is written by sink '{other}' too: rows would be lost, give each its own",
+                    "'{}' is {usage} by {role} '{other}' too: rows would be lost, give each its own",
                     own.address
                 );
-                problems.push(problem(sink, reason));
+                problems.push(problem(sink, &own.address, reason));
             }
         }
         problems
@@ -101,10 +120,10 @@ impl OutputClaims {
 impl OutputConflict {
     /// The answer to the submission of the job.
     pub(crate) fn problem(&self) -> Problem {
-        problem(&self.sink, self.to_string())
+        problem(&self.sink, &self.address, self.to_string())
     }
 }
 
-fn problem(sink: &OperatorUid, reason: String) -> Problem {
-    Problem { operator: sink.0.clone(), field: "path".to_owned(), reason, nearest: None }
+fn problem(sink: &OperatorUid, address: &str, reason: String) -> Problem {
+    Problem { operator: sink.0.clone(), field: wording(address).setting.to_owned(), reason, nearest: None }
 }

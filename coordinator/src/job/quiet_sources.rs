@@ -105,7 +105,7 @@ fn why_unconfirmed(vertex: &Vertex, registry: &Registry) -> Option<String> {
     (!is_fit).then(|| {
         format!(
             "a source of kind '{}' cannot confirm that it has read everything, so an outage would look like \
-             silence: remove the setting, or read from Kafka, Kinesis or files",
+             silence: remove the setting, or read from Kafka, Kinesis, MQTT or files",
             source.kind
         )
     })

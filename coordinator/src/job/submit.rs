@@ -164,6 +164,7 @@ pub(crate) async fn examine(
     collisions.extend(residency::problems(&job.plan, context));
     collisions.extend(replacing::endless_sources(&job.plan, &context.registry));
     collisions.extend(super::quiet_sources::problems(&job.plan, &context.registry));
+    collisions.extend(super::mqtt_sessions::problems(&job.plan));
     if let Some(Err(error)) = job.plan.options.checkpoints.dir.as_ref().map(|url| context.stores.check(url)) {
         collisions.extend(whole_job("execution.checkpointing.dir", report(&error)));
     }

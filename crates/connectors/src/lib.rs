@@ -19,6 +19,7 @@ pub use weir_connector_kafka as kafka;
 #[cfg(feature = "kinesis")]
 pub use weir_connector_kinesis as kinesis;
 pub use weir_connector_kit::{guard, nothing, pace, pattern, secret};
+pub use weir_connector_mqtt as mqtt;
 #[cfg(feature = "mysql-cdc")]
 pub use weir_connector_mysql_cdc as mysql_cdc;
 #[cfg(feature = "postgres-cdc")]
@@ -46,6 +47,7 @@ fn basic_registry() -> Registry {
             &files::options::FILESYSTEM,
             &files::options::APPEND,
             &http::options::HTTP,
+            &mqtt::options::MQTT,
             &redis::options::REDIS,
         ])
         .fold(Registry::default(), Registry::with_connector)
@@ -53,6 +55,7 @@ fn basic_registry() -> Registry {
         .with_source(faker::FakerSource)
         .with_source(files::FileSource)
         .with_source(fleet::FleetSource)
+        .with_source(mqtt::MqttSource)
         .with_source(nexmark::NexmarkSource)
         .with_lookup(faker::FakerLookup)
         .with_lookup(files::FileLookup)
@@ -166,6 +169,7 @@ mod tests {
             "jdbc_source",
             "kafka_source",
             "kinesis_source",
+            "mqtt_source",
             "mysql_cdc_source",
             "nexmark",
             "postgres_cdc_source",

@@ -65,6 +65,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("weir-connector-iceberg", OF_CONNECTORS, &["tonic"]),
     ("weir-connector-jdbc", OF_CONNECTORS, &["tonic"]),
     ("weir-connector-kinesis", OF_CONNECTORS, &["tonic"]),
+    ("weir-connector-mqtt", OF_CONNECTORS, &["tonic"]),
     (
         "weir-connector-mysql-cdc",
         &[
@@ -94,6 +95,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
             "weir-connector-iceberg",
             "weir-connector-jdbc",
             "weir-connector-kinesis",
+            "weir-connector-mqtt",
             "weir-connector-mysql-cdc",
             "weir-connector-postgres-cdc",
             "weir-connector-files",
@@ -148,6 +150,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
             "weir-core",
             "weir-graph",
             "weir-expr",
+            "weir-formats",
             "weir-state",
             "weir-checkpoint",
             "weir-proto",
@@ -226,7 +229,19 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         &["clap"],
     ),
     ("weir-controller", &["weir-client", "weir-core", "weir-proto"], &[]),
-    ("weir-rehearsal", &["weir-core", "weir-graph", "weir-operator-api"], &[]),
+    (
+        "weir-rehearsal",
+        &[
+            "weir-core",
+            "weir-expr",
+            "weir-formats",
+            "weir-graph",
+            "weir-operator-api",
+            "weir-operators",
+            "weir-worker",
+        ],
+        &[],
+    ),
     (
         "weir-cli",
         &[
@@ -239,6 +254,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
             "weir-graph",
             "weir-operator-api",
             "weir-proto",
+            "weir-rehearsal",
             "weir-sql",
             "weir-state-reader",
             "weir-worker",

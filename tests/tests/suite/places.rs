@@ -51,6 +51,12 @@ fn stream_is_named_with_its_region() {
 }
 
 #[test]
+fn filter_of_mqtt_is_named_with_its_broker() {
+    let settings = json!({"url": "mqtts://Broker", "topic": "trucks/+", "schema": ["id INT"]});
+    check("mqtt_source", settings, "mqtt://broker:8883 trucks/+", "url=broker:8883");
+}
+
+#[test]
 fn topic_has_one_name_and_all_its_servers_are_named() {
     let (both, topic) = ("kafka_source kafka_sink", "kafka://a:9092 t");
     check(both, json!({"brokers": "b:1, SSL://A", "topic": "t"}), topic, "brokers=b:1 brokers=a:9092");

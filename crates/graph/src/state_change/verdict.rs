@@ -369,7 +369,11 @@ impl Judge<'_> {
     /// Data may have moved, so another place is no reason to refuse. The values may hold secrets.
     fn location(&mut self, before: &Step<'_>) {
         let [was, is] = [before, self.step].map(|step| &step.operator.settings);
-        if let Some(name) = LOCATING.into_iter().find(|name| was.get(*name) != is.get(*name)) {
+        // A session of MQTT follows its topics, and a new uid would lose the messages that wait in it.
+        let is_locating = |name: &&str| *name != "topic" || self.step.operator.kind != "mqtt_source";
+        if let Some(name) =
+            LOCATING.into_iter().filter(is_locating).find(|name| was.get(*name) != is.get(*name))
+        {
             self.warn(format!(
                 "its '{name}' has changed, and it goes on from the splits and positions in the savepoint. If \
                  this is other data, rows can be skipped, and state mixes both: to read it from its start, \

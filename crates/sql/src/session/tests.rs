@@ -215,7 +215,7 @@ CREATE TABLE g (x INT",
             line 8, column 24: the column 'x' is named twice
             line 8, column 36: there is no physical or metadata column 'y' (did you mean 'x'?)
             line 8, column 52: there is no physical column 'k' (did you mean 'x'?)
-            line 8, column 75: table 'c', 'connector': expected one of blackhole, datagen, delta, dynamodb, elasticsearch-7, elasticsearch-8, faker, filesystem, fleet, hash, http, iceberg, jdbc, kafka, kinesis, kinesis-legacy, mysql-cdc, nexmark, opensearch, opensearch-2, postgres-cdc, print, redis, upsert-kafka (did you mean 'kafka'?)
+            line 8, column 75: table 'c', 'connector': expected one of blackhole, datagen, delta, dynamodb, elasticsearch-7, elasticsearch-8, faker, filesystem, fleet, hash, http, iceberg, jdbc, kafka, kinesis, kinesis-legacy, mqtt, mysql-cdc, nexmark, opensearch, opensearch-2, postgres-cdc, print, redis, upsert-kafka (did you mean 'kafka'?)
             line 9, column 38: an event time is TIMESTAMP or TIMESTAMP_LTZ, and 'x' is INT: compute one by TO_TIMESTAMP_LTZ
             line 9, column 77: table 'd', 'fields.x.mni': the connector 'datagen' has no such option; `weir connectors` lists them (did you mean 'fields.x.min'?)
             line 10, column 34: expected NOT ENFORCED (nobody checks a key, and the declaration has to say so), found ')'
@@ -691,7 +691,7 @@ INSERT INTO keyed VALUES (1); TABLE keyed;",
             line 1, column 75: table 'clicks', 'pth': the connector 'filesystem' has no such option; `weir connectors` lists them (did you mean 'path'?)
             line 2, column 5: 'table.exec.legacy-cast-behaviour': expected disabled
             line 2, column 57: 'table.exec.emit.allowed-lateness': it is not supported: the keys are allow-lateness, early-fire.* and late-fire.*
-            line 3, column 14: table 'template', 'connector': expected one of blackhole, datagen, delta, dynamodb, elasticsearch-7, elasticsearch-8, faker, filesystem, fleet, hash, http, iceberg, jdbc, kafka, kinesis, kinesis-legacy, mysql-cdc, nexmark, opensearch, opensearch-2, postgres-cdc, print, redis, upsert-kafka
+            line 3, column 14: table 'template', 'connector': expected one of blackhole, datagen, delta, dynamodb, elasticsearch-7, elasticsearch-8, faker, filesystem, fleet, hash, http, iceberg, jdbc, kafka, kinesis, kinesis-legacy, mqtt, mysql-cdc, nexmark, opensearch, opensearch-2, postgres-cdc, print, redis, upsert-kafka
             line 5, column 29: this would replace the file 'one.csv' of an earlier INSERT: put both into a STATEMENT SET, or end the path with / for a directory
             line 5, column 84: there is no column of partitions 'n'
             line 7, column 22: table 'keyed', 'key.format': a raw key is STRING or BYTES: take 'json', or CAST the key to a text

@@ -18,7 +18,7 @@ const OF_AWS: &str = "aws.credentials.basic.accesskeyid aws.credentials.basic.se
 const OF_ICEBERG: &str = "token credential s3.access-key-id s3.secret-access-key rest.auth.basic.password \
     header.Authorization header.X-Api-Key jdbc.password";
 /// Connectors, with their secret options.
-const SECRETS: [(&str, &str); 14] = [
+const SECRETS: [(&str, &str); 15] = [
     ("'dynamodb'", OF_AWS),
     ("'elasticsearch-7'", "password api-key"),
     ("'elasticsearch-8'", "password api-key"),
@@ -28,6 +28,7 @@ const SECRETS: [(&str, &str); 14] = [
     (KAFKA, OF_KAFKA),
     ("'kinesis', 'format' = 'json'", OF_AWS),
     ("'kinesis-legacy', 'format' = 'json'", OF_AWS),
+    ("'mqtt', 'url' = 'mqtt://h', 'topic' = 't', 'format' = 'json'", "password"),
     ("'mysql-cdc'", "password"),
     ("'opensearch'", "password api-key"),
     ("'opensearch-2'", "password api-key"),

@@ -1,0 +1,397 @@
+//! Readers against Mosquitto, with paho-mqtt as the publisher.
+
+use std::ops::Range;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+use weir_core::{CheckpointId, Clock, RetryHint, Settings, Value};
+use weir_operator_api::{
+    Gauges, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+};
+use weir_testkit::python::output_of;
+use weir_testkit::source_contract::{SettingsMap, context, lines, resume};
+use weir_testkit::{MqttBroker, SystemClock};
+
+use crate::settings::SourceSettings;
+use crate::wire::MESSAGE_BYTES_MAX;
+use crate::{LOST, MqttSource, TAKEN_OVER, WINDOW_FULL};
+
+const QUIET: Duration = Duration::from_millis(300);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn settings_at(url: &str, more: &[(&str, &str)]) -> SettingsMap {
+    let usual = [("url", url), ("topic", "trucks/+"), ("schema", "n INT")];
+    let value = |name: &str, text: &str| match name {
+        "schema" | "topic" => Value::List(text.split(';').map(Value::from).collect()),
+        "metadata" => Value::from([(text, "topic".into())]),
+        _ => text.into(),
+    };
+    usual.iter().chain(more).map(|(name, text)| ((*name).to_owned(), value(name, text))).collect()
+}
+
+pub fn settings(broker: &MqttBroker, more: &[(&str, &str)]) -> SettingsMap {
+    settings_at(&broker.url(), more)
+}
+
+/// Makes the session that `client_id` names.
+pub async fn make_session(settings: &SettingsMap) {
+    let source = SourceSettings::read(&Settings::new("in", settings)).unwrap();
+    source.subscriber(source.client_id.clone()).unwrap().subscribe().await.unwrap();
+}
+
+fn publish(broker: &MqttBroker, numbers: Range<u32>) {
+    broker.publish(&Vec::from_iter(numbers.map(|number| ("trucks/1", format!("{{\"n\":{number}}}")))));
+}
+
+fn texts(numbers: Range<u32>) -> Vec<String> {
+    numbers.map(|number| number.to_string()).collect()
+}
+
+/// One attempt of a job.
+struct Attempt {
+    splits: Vec<Split>,
+    reader: Box<dyn SourceReader>,
+    gauges: Gauges,
+}
+
+impl Attempt {
+    async fn submit(settings: &SettingsMap) -> Attempt {
+        Attempt::restore(settings, MqttSource.enumerate(&"in".into(), settings, 1).await.unwrap()).await
+    }
+
+    async fn restore(settings: &SettingsMap, splits: Vec<Split>) -> Attempt {
+        let clock = Arc::new(SystemClock::default());
+        let context =
+            ReaderContext { clock, notes_provenance: true, ..context(settings, splits.clone(), 1, 7) };
+        Attempt { splits, gauges: context.gauges.clone(), reader: MqttSource.reader(context).await.unwrap() }
+    }
+
+    /// At least so many rows and reasons of dead letters, and all that follow closely.
+    async fn try_read(&mut self, count: usize) -> Result<Vec<String>> {
+        let mut found = Vec::new();
+        while let Ok(event) =
+            timeout(if found.len() < count { PATIENCE } else { QUIET }, self.reader.next()).await
+        {
+            match event? {
+                SourceEvent::Batch(batch) => found.extend(lines(&batch.records)),
+                SourceEvent::Bad(bad) => found.extend(bad.into_iter().map(|bad| bad.message)),
+                event => panic!("{event:?}"),
+            }
+        }
+        Ok(found)
+    }
+
+    async fn read(&mut self, count: usize) -> Vec<String> {
+        self.try_read(count).await.unwrap()
+    }
+
+    fn barrier(&self) -> Vec<SplitPosition> {
+        self.reader.positions().unwrap()
+    }
+
+    fn checkpoint(&mut self) -> Vec<Split> {
+        let positions = self.barrier();
+        self.reader.checkpoint_completed(CheckpointId(1), &positions);
+        resume(&self.splits, positions)
+    }
+
+    /// Ends with a savepoint, of whose completion the reader does not hear.
+    fn stop(self) -> Vec<Split> {
+        resume(&self.splits, self.barrier())
+    }
+
+    fn warnings(&self) -> Vec<&'static str> {
+        self.gauges.warnings().into_iter().map(|(code, _)| code).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_loses_nothing_and_stop_repeats_nothing() {
+    let broker = MqttBroker::start();
+    let settings = settings(&broker, &[]);
+    let submitted = MqttSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    publish(&broker, 0..100);
+    let mut first = Attempt::restore(&settings, submitted).await;
+    assert_eq!(first.read(100).await, texts(0..100));
+    let barrier = first.barrier();
+    // More than Mosquitto queues by default.
+    publish(&broker, 100..3000);
+    assert_eq!(first.read(2900).await, texts(100..3000));
+    first.reader.checkpoint_completed(CheckpointId(1), &barrier);
+    assert_eq!(first.read(0).await, texts(0..0));
+    let checkpoint = resume(&first.splits, barrier);
+    drop(first);
+
+    let mut second = Attempt::restore(&settings, checkpoint).await;
+    assert_eq!(second.read(2900).await, texts(100..3000));
+    let savepoint = second.stop();
+    publish(&broker, 3000..3010);
+    let mut third = Attempt::restore(&settings, savepoint).await;
+    assert_eq!(third.read(10).await, texts(3000..3010));
+    third.checkpoint();
+    assert_eq!((third.read(0).await, third.warnings()), (vec![], vec![]));
+    let without_state = third.splits.iter().map(|split| Split { position: None, ..split.clone() }).collect();
+    drop(third);
+    assert_eq!(Attempt::restore(&settings, without_state).await.read(1).await, ["3009"], "only the anchor");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_of_the_broker_repeats_nothing_and_acknowledges_nothing_new() {
+    let mut broker = MqttBroker::start();
+    let settings = settings(&broker, &[]);
+    let mut attempt = Attempt::submit(&settings).await;
+    publish(&broker, 0..50);
+    assert_eq!(attempt.read(50).await, texts(0..50));
+    let barrier = attempt.barrier();
+    broker.start_again();
+    publish(&broker, 50..60);
+    assert_eq!(attempt.read(10).await, texts(50..60));
+    attempt.reader.checkpoint_completed(CheckpointId(1), &barrier);
+    assert_eq!((attempt.read(0).await, attempt.warnings()), (vec![], vec![]));
+    let checkpoint = resume(&attempt.splits, barrier);
+    drop(attempt);
+    assert_eq!(Attempt::restore(&settings, checkpoint).await.read(10).await, texts(50..60));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_session_fails_every_attempt_until_the_loss_is_accepted() {
+    let mut broker = MqttBroker::start();
+    let strict = settings(&broker, &[]);
+    let splits = Attempt::submit(&strict).await.stop();
+    broker.start_empty();
+    for _ in 0..2 {
+        let error = Attempt::restore(&strict, splits.clone()).await.try_read(1).await.unwrap_err();
+        assert_eq!((error.code, error.retry), (LOST, RetryHint::GiveUp));
+    }
+    let mut attempt = Attempt::restore(&settings(&broker, &[("lost_session", "continue")]), splits).await;
+    attempt.read(0).await;
+    publish(&broker, 0..1);
+    assert_eq!((attempt.read(1).await, attempt.warnings()), (texts(0..1), vec![LOST]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn savepoint_that_is_older_than_the_session_gets_a_warning() {
+    let broker = MqttBroker::start();
+    let settings = settings(&broker, &[]);
+    let mut attempt = Attempt::submit(&settings).await;
+    let mut checkpoints = Vec::new();
+    for numbers in [0..5, 5..10] {
+        publish(&broker, numbers);
+        attempt.read(5).await;
+        checkpoints.push(attempt.checkpoint());
+    }
+    attempt.read(0).await;
+    drop(attempt);
+    publish(&broker, 10..11);
+    let mut attempt = Attempt::restore(&settings, checkpoints.remove(0)).await;
+    assert_eq!((attempt.read(2).await, attempt.warnings()), (texts(9..11), vec![LOST]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_topics_leave_no_subscription_behind() {
+    let broker = MqttBroker::start();
+    let splits = Attempt::submit(&settings(&broker, &[])).await.stop();
+    publish(&broker, 0..3);
+    let changed = settings(&broker, &[("topic", "vans/#;cars"), ("metadata", "device")]);
+    let mut attempt = Attempt::restore(&changed, splits).await;
+    assert_eq!(attempt.read(0).await, texts(0..0));
+    attempt.checkpoint();
+    attempt.read(0).await;
+    let mut attempt = Attempt::restore(&changed, attempt.stop()).await;
+    broker.publish(&[("trucks/1", "{}"), ("vans/ü/1", r#"{"n":1}"#), ("cars", r#"{"n":2}"#)]);
+    assert_eq!(attempt.read(2).await, ["1,vans/ü/1", "2,cars"]);
+    assert!(attempt.warnings().is_empty(), "no message of another topic has come");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revision_that_fails_before_a_checkpoint_leaves_the_old_topics_whole() {
+    let broker = MqttBroker::start();
+    let original = settings(&broker, &[]);
+    let splits = Attempt::submit(&original).await.stop();
+    let mut failing = Attempt::restore(&settings(&broker, &[("topic", "trucks/2")]), splits.clone()).await;
+    failing.read(0).await;
+    drop(failing);
+    broker.publish(&[("trucks/1", r#"{"n":0}"#), ("trucks/2", r#"{"n":1}"#)]);
+    assert_eq!(Attempt::restore(&original, splits).await.read(2).await, texts(0..2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn odd_messages_are_skipped_read_or_dead_letters() {
+    let broker = MqttBroker::start();
+    broker.publish_with(&["--retain"], &[("trucks/1", r#"{"n":0}"#)]);
+    let mut attempt = Attempt::submit(&settings(&broker, &[])).await;
+    assert_eq!(attempt.read(0).await, texts(0..0));
+    for (number, options) in [&["--retain"][..], &["--qos", "0"], &["--qos", "2"]].into_iter().enumerate() {
+        broker.publish_with(options, &[("trucks/1", format!("{{\"n\":{number}}}"))]);
+    }
+    assert_eq!(attempt.read(3).await, texts(0..3));
+    let long = format!("{}{{\"n\":3}}", " ".repeat(1 << 20));
+    let too_long = " ".repeat(MESSAGE_BYTES_MAX);
+    broker.publish(&[&long, "", &too_long, r#"{"n":4}"#].map(|payload| ("trucks/1", payload)));
+    let refusal = "the message has 16777229 bytes; the limit is 16777216";
+    assert_eq!(attempt.read(4).await, ["3", "the message is empty", refusal, "4"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn array_with_a_bad_item_loses_no_row_at_any_barrier() {
+    let broker = MqttBroker::start();
+    let settings = settings(&broker, &[("metadata", "device")]);
+    let mut attempt = Attempt::submit(&settings).await;
+    broker.publish(&[("trucks/1", r#"[{"n":1},{"n":"x"},{"n":2}]"#), ("trucks/2", r#"[{"n":3},{"n":4}]"#)]);
+    let Ok(SourceEvent::Bad(bad)) = attempt.reader.next().await else { panic!("the fault comes first") };
+    let letters = Vec::from_iter(bad.iter().map(|bad| (bad.source.as_deref(), bad.original.as_deref())));
+    assert_eq!(letters, [(Some("trucks/1"), Some(r#"{"n":"x"}"#))]);
+    let rows = Attempt::restore(&settings, attempt.stop()).await.read(5).await;
+    assert_eq!(rows[1..], ["1,trucks/1", "2,trucks/1", "3,trucks/2", "4,trucks/2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_and_rehearsals_leave_the_session_of_a_job_alone() {
+    let (broker, uid) = (MqttBroker::start(), "in".into());
+    let settings = settings(&broker, &[("client_id", "job")]);
+    let mut job = Attempt::submit(&settings).await;
+    job.read(0).await;
+    MqttSource.check_input(&uid, &settings).await.unwrap();
+    let input = MqttSource.rehearsal_input(&uid, &settings, 1).await.unwrap();
+    let mut rehearsal = Attempt::restore(&input.settings, input.splits).await;
+    rehearsal.read(0).await;
+    publish(&broker, 0..5);
+    assert_eq!([job.read(5).await, rehearsal.read(5).await], [texts(0..5), texts(0..5)]);
+    assert_eq!(broker.log().matches(" as job (").count(), 1, "{}", broker.log());
+
+    let descriptions = [job.splits[0].description.clone()];
+    let renamed = self::settings(&broker, &[("client_id", "other")]);
+    let fits = |settings| MqttSource.check_restore(&uid, settings, &descriptions).is_ok();
+    assert_eq!([&settings, &renamed, &input.settings].map(fits), [true, false, false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_jobs_with_one_id_are_reported() {
+    let broker = MqttBroker::start();
+    let settings = settings(&broker, &[("client_id", "job")]);
+    let mut jobs = [Attempt::submit(&settings).await, Attempt::submit(&settings).await];
+    let is_reported = async {
+        loop {
+            let [one, other] = &mut jobs;
+            let (one, other) = tokio::join!(one.try_read(0), other.try_read(0));
+            let errors = [one, other].into_iter().filter_map(|read| Some(read.err()?.code));
+            if errors.chain(jobs.iter().flat_map(Attempt::warnings)).any(|code| code == TAKEN_OVER) {
+                break;
+            }
+        }
+    };
+    assert!(timeout(PATIENCE, is_reported).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backpressure_outlasts_the_keep_alive() {
+    let broker = MqttBroker::start();
+    let settings = settings(&broker, &[("client_id", "job"), ("keep_alive", "2 s")]);
+    let mut attempt = Attempt::submit(&settings).await;
+    attempt.read(0).await;
+    publish(&broker, 0..500);
+    SystemClock::default().sleep(Duration::from_secs(5)).await;
+    assert_eq!(attempt.read(500).await, texts(0..500));
+    assert_eq!(broker.log().matches(" as job (").count(), 1, "{}", broker.log());
+    assert!(attempt.reader.stall().caught_up().is_none(), "the broker may wait for acknowledgements");
+    attempt.checkpoint();
+    while attempt.reader.stall().caught_up().is_none() {
+        attempt.read(0).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn full_window_is_reported_and_survives_a_stop() {
+    let broker = MqttBroker::start_with("max_queued_messages 100000");
+    let settings = settings(&broker, &[]);
+    let mut attempt = Attempt::submit(&settings).await;
+    attempt.read(0).await;
+    publish(&broker, 0..70_000);
+    assert!(attempt.read(65_535).await == texts(0..65_535));
+    assert_eq!(attempt.warnings(), [WINDOW_FULL]);
+    let mut attempt = Attempt::restore(&settings, attempt.stop()).await;
+    let mut rows = Vec::new();
+    for _ in 0..100 {
+        rows.extend(attempt.read(0).await);
+        attempt.checkpoint();
+        if rows.last().is_some_and(|last| last == "69999") {
+            break;
+        }
+    }
+    assert!(rows == texts(65_535..70_000), "{} rows from {:?}", rows.len(), rows.first());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_checks_the_broker_and_shows_a_certificate_and_a_password() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=weir \
+                  -addext subjectAltName=IP:$0 -addext basicConstraints=CA:FALSE -keyout key -out cert \
+                  && mosquitto_passwd -c -b passwords weir secret && echo secret >right && echo other >wrong";
+    let address = weir_testkit::reserved_address();
+    output_of(Command::new("sh").args(["-c", script, &address.ip().to_string()]).current_dir(&directory));
+    let [certificate, key, passwords] = ["cert", "key", "passwords"].map(path);
+    let _broker = MqttBroker::start_with(&format!(
+        "password_file {passwords}\nlistener {} {}\ncafile {certificate}\ncertfile {certificate}\n\
+         keyfile {key}\nrequire_certificate true",
+        address.port(),
+        address.ip()
+    ));
+    weir_connector_kit::secret::trust_jobs();
+    let check = async |password: &str, files: &[(&str, &str)]| {
+        let password = format!("${{file:{}}}", path(password));
+        let more = [&[("user", "weir"), ("password", &password)], files].concat();
+        let settings = settings_at(&format!("mqtts://{address}"), &more);
+        MqttSource.check_input(&"in".into(), &settings).await.map_err(|error| error.message)
+    };
+    let files = [("certificate", &*certificate), ("client_certificate", &certificate), ("client_key", &key)];
+    assert_eq!(check("right", &files).await, Ok(()));
+    assert!(check("wrong", &files).await.unwrap_err().contains("refuses the login"));
+    assert!(check("right", &files[..1]).await.is_err());
+    assert!(check("right", &files[1..]).await.unwrap_err().contains("UnknownIssuer"));
+}
+
+#[tokio::test]
+async fn brokers_that_cannot_keep_messages_are_refused() {
+    for (answers, reason) in [
+        (&b"\x20\x02\x00\x01"[..], "does not speak MQTT 5"),
+        (b"\x20\x08\x00\x00\x05\x11\x00\x00\x00\x00", "keeps no sessions"),
+        (b"\x20\x03\x00\x00\x00\x90\x04\x00\x01\x00\x00", "grants only QoS 0"),
+        (b"\x20\x03\x00\x00\x00\x90\x04\x00\x01\x00\x87", "refuses the subscription to 'trucks/+'"),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = settings_at(&format!("mqtt://{}", listener.local_addr().unwrap()), &[]);
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(answers).await.unwrap();
+            stream.read_to_end(&mut Vec::new()).await
+        });
+        let error = MqttSource.enumerate(&"in".into(), &settings, 1).await.unwrap_err();
+        assert!(error.message.contains(reason), "{error:?}");
+    }
+}
+
+#[test]
+fn wrong_settings_are_named() {
+    for (name, value) in [
+        ("url", "ws://broker"),
+        ("url", "mqtt://weir:secret@broker"),
+        ("topic", "trucks/#/speed"),
+        ("topic", "trucks/+;+/7"),
+        ("password", "secret"),
+        ("certificate", "ca.pem"),
+        ("client_id", ""),
+        ("keep_alive", "0 s"),
+        ("session_expiry", "0 s"),
+    ] {
+        let given = settings_at("mqtt://broker", &[(name, value)]);
+        let settings = Settings::new("in", &given);
+        MqttSource.describe(&settings);
+        assert_eq!(Vec::from_iter(settings.finish().into_iter().map(|problem| problem.field)), [name]);
+    }
+}
