@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use prost::Message;
 
 const FILES: &str = "job admin access control coordinators events exchange functions inspect live named \
-    results standby vitals";
+    push results standby vitals";
 /// The messages that the gateway's routes below `/api` answer with, as JSON.
 const AS_JSON: &str = "ApplyJobResponse AuditEntry BadReason Caller CheckpointBreakdown CheckpointDetails \
     CheckpointOverview CheckpointStats ClusterDetails CoordinatorDetails CoordinatorsDetails \
@@ -41,6 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let mut configured = tonic_prost_build::configure().bytes(".weir.v1.Frame").bytes(".weir.v1.PeerMessage");
+    configured = configured.bytes(".weir.v1.PushRequest");
     for message in AS_JSON.split_whitespace() {
         let derive = "#[derive(serde::Serialize, schemars::JsonSchema)]";
         configured = configured.message_attribute(format!(".weir.v1.{message}"), derive);

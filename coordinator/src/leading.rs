@@ -174,7 +174,7 @@ pub(crate) async fn lead(
     let named = NamedJobs::served(context, Arc::clone(&access), drivers.clone(), site);
     doors.named.send_replace(Some((context.term, named)));
     doors.inspect.send_replace(Some((context.term, Inspector::served(context, Arc::clone(&access)))));
-    let tokens = TokenService { access: Arc::clone(&access), table: context.table.clone() };
+    let tokens = TokenService { access: Arc::clone(&access), context: context.clone() };
     doors.tokens.send_replace(Some((context.term, AccessServiceServer::new(tokens))));
     doors.admin.send_replace(Some((context.term, Guarded::served(context, access))));
     let is_deposed = tokio::select! {

@@ -1,4 +1,4 @@
-  # How fraud is found: the part that both shapes of the job share. It continues the operators of files.yaml or kafka.yaml,
+  # How fraud is found: the part that all shapes of the job share. It continues files.yaml, kafka.yaml or http.yaml,
   # which give it `with_risk` (transactions, those of a card in their order), `card_versions` and `rule_changes`:
   #
   #   cat kafka.yaml detection.yaml > job.yaml

@@ -41,11 +41,15 @@ pub const NEEDS_TOKEN: &str = "weir-needs-token";
 /// The kind of sink whose rows a gateway reads by `weir.v1.LiveService`.
 pub const LIVE_SINK: &str = "live";
 
+/// Most bytes of the body of a request that pushes rows.
+pub const PUSH_BYTES_MAX: usize = 4 << 20;
+
 impl v1::TokenRole {
     /// Its name as users write it.
     pub fn name(self) -> &'static str {
         match self {
             v1::TokenRole::Unspecified => "nobody",
+            v1::TokenRole::Push => "push",
             v1::TokenRole::Viewer => "viewer",
             v1::TokenRole::Operator => "operator",
             v1::TokenRole::Admin => "admin",

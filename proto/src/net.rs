@@ -8,6 +8,7 @@ use std::future::Future;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -46,7 +47,14 @@ pub struct Listener {
 
 /// Connections to the HTTP servers of this process. Everybody may open some, and a process that has no
 /// files left cannot write its log.
-static HTTP_PLACES: LazyLock<Places> = LazyLock::new(|| Places::new(128));
+static HTTP_PLACES: LazyLock<Places> = LazyLock::new(|| Places::new(HTTP_CONNECTIONS_MAX.load(Relaxed)));
+static HTTP_CONNECTIONS_MAX: AtomicUsize = AtomicUsize::new(128);
+
+/// Lets the HTTP servers of this process have so many connections, if that is more. Call it before any of
+/// them accepts one.
+pub fn allow_http_connections(count: usize) {
+    HTTP_CONNECTIONS_MAX.fetch_max(count, Relaxed);
+}
 
 /// A connection that breaks when others need its place.
 pub struct Held {

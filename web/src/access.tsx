@@ -48,6 +48,7 @@ function NewToken({ made }: { made(): void }): JSX.Element {
           <option value="VIEWER">Viewer: sees jobs, metrics and maps</option>
           <option value="OPERATOR">Operator: also sees rows, and runs jobs</option>
           <option value="ADMIN">Admin: may do everything</option>
+          <option value="PUSH">Push: only sends rows to named jobs</option>
         </select>
       </Field>
       <Field label="Jobs" hint="A pattern of names, such as fraud-*. Empty for all."><input name="jobs" /></Field>

@@ -14,6 +14,7 @@ const NO_JOB = "0".repeat(32);
 /** The role that a route must take, by the rules of docs/operating/access.md. */
 function roleOf(method, path) {
   if (PUBLIC.includes(path)) return "nobody";
+  if (path.includes("/tables/")) return "push";
   if (OF_ADMINS.test(path)) return "admin";
   return method !== "GET" || WITH_ROWS.test(path) ? "operator" : "viewer";
 }
@@ -42,7 +43,7 @@ describe("routes", () => {
     assert.throws(() => cluster.weir("list"), /needs a token/);
     for (const path of ["/metrics", "/healthz", "/readyz"]) assert.equal((await cluster.http("GET", path)).status, 200);
     cluster.token = tokens.admin;
-    for (const role of ["viewer", "operator"]) tokens[role] = cluster.weir("token", "create", role, "--role", role);
+    for (const role of ["viewer", "operator", "push"]) tokens[role] = cluster.weir("token", "create", role, "--role", role);
     assert.match(cluster.weir("token", "list"), /operator +operator +\*/);
     assert.throws(() => cluster.weir("token", "revoke", "root"), /nobody could manage/);
     await cluster.addWorker();
@@ -55,10 +56,12 @@ describe("routes", () => {
     for (const [method, path, route] of routes) {
       assert.equal(route["x-role"], roleOf(method, path), `${method} ${path}`);
       for (const prefix of route.tags[0].match(/Flink|SQL/) ? ["", "/v1"] : [""]) {
-        for (const role of ROLES) {
+        for (const role of [...ROLES, "push"]) {
           const { status, json } = await cluster.http(method, prefix + path.replace(/{\w+}/g, NO_JOB), { token: tokens[role] });
           const what = `${role}: ${method} ${prefix}${path}: ${status} ${json?.errors}`;
-          if (ROLES.indexOf(role) < ROLES.indexOf(route["x-role"])) assert.equal(status, role === "nobody" ? 401 : 403, what);
+          const least = route["x-role"] === "push" ? "operator" : route["x-role"];
+          const isRefused = role === "push" ? ![role, "nobody"].includes(route["x-role"]) : ROLES.indexOf(role) < ROLES.indexOf(least);
+          if (isRefused) assert.equal(status, role === "nobody" ? 401 : 403, what);
           else assert.ok(![401, 403, 405].includes(status) && status < 500, what);
           if (status >= 400) assert.ok(json.errors[0].length > 10, what);
         }

@@ -11,6 +11,7 @@ pub mod http;
 pub mod inspect;
 pub mod live;
 pub mod memory;
+pub mod push;
 
 pub mod channel;
 pub mod exchange;

@@ -161,7 +161,7 @@ fn check(request: &v1::CreateTokenRequest) -> Result<(), String> {
         ));
     }
     match request.role() {
-        Role::Unspecified => Err("the role must be viewer, operator or admin".to_owned()),
+        Role::Unspecified => Err("the role must be push, viewer, operator or admin".to_owned()),
         Role::Admin if !jobs.is_empty() => {
             Err("an admin can make other tokens, so a pattern of jobs would not hold: take operator"
                 .to_owned())

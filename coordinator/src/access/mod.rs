@@ -84,6 +84,14 @@ impl Action {
     }
 }
 
+/// Whether a role may do what takes the role `needed`. Viewers change nothing, so they may not push.
+fn includes(role: Role, needed: Role) -> bool {
+    match needed {
+        Role::Push => role == Role::Push || role >= Role::Operator,
+        _ => role >= needed,
+    }
+}
+
 /// Whether a caller may touch a job of this name.
 ///
 /// **Errors**: why not.
@@ -165,7 +173,7 @@ impl Access {
             self.audit.of_stranger(self.entry(principal, action, format!("refused: {reason}")));
         })?;
         let refusal = match &action.job_name {
-            _ if caller.role() < action.role => Err(format!(
+            _ if !includes(caller.role(), action.role) => Err(format!(
                 "'{}' takes the role {}, and the token '{}' has the role {}",
                 action.verb,
                 action.role.name(),

@@ -51,6 +51,8 @@ pub(crate) struct JobRecord {
     vertices: Vec<VertexRecord>,
     edges: Vec<EdgeRecord>,
     live_sinks: Vec<LiveSink>,
+    /// The tables into which rows can be pushed.
+    pub(crate) push_tables: Vec<weir_graph::push::PushTable>,
     /// Its last hour.
     pub(crate) samples: Samples,
     /// What is wrong with it.
@@ -99,6 +101,7 @@ impl JobRecord {
             vertices: plan.vertices.iter().map(VertexRecord::new).collect(),
             edges: EdgeRecord::all(plan),
             live_sinks: live_sinks(plan),
+            push_tables: weir_graph::push::tables(plan),
             samples: Samples::default(),
             watch: Watch::new(plan),
             reports: empty_reports(plan),
@@ -307,6 +310,12 @@ impl JobRecord {
             self.watch.growth.measure(bytes, now_unix_ms);
             self.watch.look(&vertices, &self.timeline, slots_awaited, now_unix_ms);
         }
+    }
+
+    /// The worker that runs the first subtask of an operator.
+    pub(crate) fn worker_of(&self, uid: &str) -> Option<&WorkerId> {
+        let vertex = self.vertices.iter().find(|vertex| vertex.name.split(" -> ").any(|name| name == uid))?;
+        vertex.tasks.first()?.worker.as_ref()
     }
 
     fn vertex_details(&self) -> Vec<VertexDetails> {

@@ -1,4 +1,4 @@
-//! The service for tokens and the audit log, and for gateways that ask who a caller is.
+//! The service for tokens and the audit log, and for gateways that ask who a caller is and where it pushes.
 
 use std::sync::Arc;
 
@@ -9,19 +9,46 @@ use weir_proto::v1::{self, TokenRole as Role};
 use super::guarded::of_job;
 use super::named::to_its_end;
 use crate::access::{Access, Action, Credentials};
-use crate::job::table::JobTable;
+use crate::job::master::CoordinatorContext;
+use crate::named_book::no_job;
 
 /// Serves `weir.v1.AccessService`.
 pub(crate) struct TokenService {
     /// The tokens.
     pub(crate) access: Arc<Access>,
-    /// For the names of jobs.
-    pub(crate) table: JobTable,
+    /// For the names and workers of jobs.
+    pub(crate) context: CoordinatorContext,
 }
 
 impl TokenService {
     fn admit<T>(&self, request: &Request<T>, verb: &str) -> Result<(), Status> {
         self.access.admit(&Credentials::of(request)?, &Action::new(Role::Admin, verb, "")).map(drop)
+    }
+
+    fn push_route(&self, name: &str, table: &str) -> Result<v1::PushRoute, Status> {
+        let book = self.context.named.book(name).filter(|book| !book.is_deleted());
+        let not_running = || Status::failed_precondition(format!("the job '{name}' does not run"));
+        let job = book.ok_or_else(|| no_job(name))?.run_id().ok_or_else(not_running)?;
+        let run = self.context.table.live(job).ok_or_else(not_running)?;
+        let workers = self.context.cluster.details().workers;
+        let record = run.record.lock();
+        let Some(found) = record.push_tables.iter().find(|known| known.name == table) else {
+            let known = Vec::from_iter(record.push_tables.iter().map(|known| known.name.as_str()));
+            let reason = format!("the job has no push table '{table}'; it has [{}]", known.join(", "));
+            return Err(Status::not_found(reason));
+        };
+        let address = |uid: &str| {
+            let placed = record.worker_of(uid).ok_or_else(not_running)?;
+            let worker = workers.iter().find(|worker| worker.worker == placed.0).ok_or_else(not_running)?;
+            Ok::<_, Status>(worker.data_address.clone())
+        };
+        Ok(v1::PushRoute {
+            job_id: job.to_string(),
+            source: found.source.clone(),
+            source_address: address(&found.source)?,
+            reply_sink: found.reply_sink.clone().unwrap_or_default(),
+            reply_address: found.reply_sink.as_deref().map(address).transpose()?.unwrap_or_default(),
+        })
     }
 }
 
@@ -32,12 +59,26 @@ impl AccessService for TokenService {
         request: Request<v1::AuthorizeRequest>,
     ) -> Result<Response<v1::Caller>, Status> {
         let (credentials, asked) = (Credentials::of(&request)?, request.get_ref());
-        let action = of_job(&self.table, asked.role().max(Role::Viewer), &asked.verb, &asked.job_id);
+        let action = of_job(&self.context.table, asked.role().max(Role::Viewer), &asked.verb, &asked.job_id);
         let caller = self.access.admit(&credentials, &action)?;
         if asked.is_recorded {
             self.access.record_once(&credentials, &caller, &action, "allowed".to_owned());
         }
         Ok(Response::new(caller))
+    }
+
+    async fn locate_push(
+        &self,
+        request: Request<v1::LocatePushRequest>,
+    ) -> Result<Response<v1::PushRoute>, Status> {
+        let credentials = Credentials::of(&request)?;
+        let v1::LocatePushRequest { job_name, table } = request.into_inner();
+        let action =
+            Action { job_name: Some(job_name.clone()), ..Action::new(Role::Push, "push", &job_name) };
+        let caller = self.access.admit(&credentials, &action)?;
+        let route = self.push_route(&job_name, &table)?;
+        self.access.record_once(&credentials, &caller, &action, "allowed".to_owned());
+        Ok(Response::new(route))
     }
 
     async fn create_token(

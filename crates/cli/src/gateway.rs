@@ -53,6 +53,7 @@ pub struct GatewayOptions {
 pub(crate) async fn run(options: GatewayOptions) -> anyhow::Result<()> {
     let shutdown = signals::shutdown()?;
     let networks = network::of_server(options.listening).await?;
+    network::allow_connections(network::GATEWAY_CONNECTIONS_MAX);
     let listener =
         networks.http.listen(options.http).await.with_context(|| format!("listen on {}", options.http))?;
     let addresses = weir_proto::leader::addresses(&options.target.coordinator);

@@ -15,6 +15,11 @@ use weir_proto::tls::{TlsFiles, UncertifiedTls};
 
 use crate::arguments::{ListenOptions, TlsOptions};
 
+/// Most HTTP connections of a process that runs jobs or coordinates them. Strangers may open them.
+pub(crate) const HTTP_CONNECTIONS_MAX: u64 = 1024;
+/// The same for `weir gateway`, which does nothing else.
+pub(crate) const GATEWAY_CONNECTIONS_MAX: u64 = 8192;
+
 /// Takes the files from the arguments, and what is missing there from the environment.
 ///
 /// **Errors**: some are named, and others not.
@@ -84,7 +89,7 @@ pub struct ServerNetworks {
 ///
 /// **Errors**: files that cannot be used, or arguments that contradict each other.
 pub async fn of_server(options: ListenOptions) -> anyhow::Result<ServerNetworks> {
-    allow_files();
+    allow_connections(HTTP_CONNECTIONS_MAX);
     let trusted = |is_trusted| match is_trusted {
         true => Arc::new(TrustedTcp) as Arc<dyn Network>,
         false => Arc::new(Tcp),
@@ -118,6 +123,14 @@ pub async fn of_server(options: ListenOptions) -> anyhow::Result<ServerNetworks>
             exposure: Exposure::Tls,
         },
     })
+}
+
+/// Lets this process have so many HTTP connections, as far as a quarter of its files suffice. Each request
+/// that pushes rows holds one while it waits.
+pub(crate) fn allow_connections(wanted: u64) {
+    allow_files();
+    let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(files, _)| files);
+    weir_proto::net::allow_http_connections(wanted.min(files / 4) as usize);
 }
 
 /// Lets this process open as many files as the system permits. Many shells give 1024, as many as strangers

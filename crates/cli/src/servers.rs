@@ -132,6 +132,7 @@ pub async fn local(options: LocalOptions) -> anyhow::Result<()> {
         bail!("`weir local` is for this machine only: start `weir coordinator` and `weir worker` for others");
     }
     let shutdown = signals::shutdown()?;
+    network::allow_connections(network::HTTP_CONNECTIONS_MAX);
     let mut cluster_options = ClusterOptions::new(options.data_dir);
     cluster_options.listen = options.listen;
     cluster_options.http = Some(options.http);

@@ -62,6 +62,8 @@ pub enum Role {
     Operator = v1::TokenRole::Operator as isize,
     /// Also commands workers and coordinators, disposes of savepoints, and manages tokens.
     Admin = v1::TokenRole::Admin as isize,
+    /// Only pushes rows into named jobs, and gets their replies.
+    Push = v1::TokenRole::Push as isize,
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {

@@ -105,7 +105,22 @@ impl Cluster {
 
     /// Asks the leader whether the caller has a role.
     pub(crate) async fn authorize(&self, request: v1::AuthorizeRequest) -> Result<v1::Caller> {
-        let answer = self.access()?.authorize(request).await;
+        self.of_leader(self.access()?.authorize(request).await)
+    }
+
+    /// Asks the leader whether the caller may push into a table, and where its rows go.
+    pub(crate) async fn locate_push(&self, request: v1::LocatePushRequest) -> Result<v1::PushRoute> {
+        let answer = self.access()?.locate_push(request).await;
+        match answer {
+            // The job does not run. That is no reason to look for another leader.
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+                Err(ApiError::unavailable(status.message()))
+            }
+            answer => self.of_leader(answer),
+        }
+    }
+
+    fn of_leader<T>(&self, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T> {
         if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
             // This coordinator may be cut off from the others, so the next request looks for the leader.
             self.gateway.channels.0.lock().remove(COORDINATOR);

@@ -6,6 +6,7 @@
 //! route    guard (Host, Origin, token) -> the leader admits the caller -> body -> handler
 //! api/     Weir's routes        socket, positions/   what a tab is sent
 //! flink/   Flink's REST API     sql/                 scripts, sessions and results
+//! push/    rows for named jobs, and their replies
 //! ```
 
 mod api;
@@ -17,6 +18,7 @@ mod guard;
 mod manual;
 mod openapi;
 mod positions;
+mod push;
 mod route;
 mod socket;
 mod sql;
@@ -69,6 +71,8 @@ struct Gateway {
     logins: guard::Logins,
     sockets: Arc<tokio::sync::Semaphore>,
     feeds: positions::Feeds,
+    push_routes: push::PushRoutes,
+    pushed_bytes: tokio::sync::Semaphore,
     planners: Arc<tokio::sync::Semaphore>,
     scans: tokio::sync::Semaphore,
     sessions: sql::Sessions,
@@ -104,6 +108,8 @@ pub fn router(config: GatewayConfig) -> axum::Router {
         logins: guard::Logins::default(),
         sockets: Arc::new(tokio::sync::Semaphore::new(socket::SOCKETS_MAX)),
         feeds: positions::Feeds::default(),
+        push_routes: push::PushRoutes::default(),
+        pushed_bytes: tokio::sync::Semaphore::new(push::WAITING_BYTES_MAX),
         planners: Arc::new(tokio::sync::Semaphore::new(sql::PLANNERS_MAX)),
         scans: tokio::sync::Semaphore::new(api::SCANS_MAX),
         sessions: sql::Sessions::default(),

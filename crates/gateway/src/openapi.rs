@@ -64,7 +64,12 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     if route.needs.role != Role::Unspecified {
         operation["security"] = json!([{"token": []}]);
     }
-    if has_body(&route.method) {
+    let is_push = route.needs.role == Role::Push;
+    if is_push {
+        let rows = json!({"oneOf": [{"type": "object"}, {"type": "array", "items": {"type": "object"}}]});
+        operation["requestBody"] = json!({"required": true, "content": content(rows)});
+    }
+    if has_body(&route.method) && !is_push {
         operation["requestBody"] =
             json!({"required": input["required"].is_array(), "content": content(input)});
     } else {

@@ -26,7 +26,7 @@ use weir_proto::v1::{self, TokenRole as Role};
 
 use crate::cluster::Cluster;
 use crate::error::{ApiError, Result};
-use crate::{Gateway, api, assets, flink, guard, manual, sql};
+use crate::{Gateway, api, assets, flink, guard, manual, push, sql};
 
 /// A job file or script of 4 MiB, and what JSON adds to it.
 const BODY_BYTES_MAX: usize = 5 << 20;
@@ -151,7 +151,7 @@ pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
     }
 }
 
-type Handler = Box<dyn Fn(Call) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
+type Handler = Box<dyn Fn(Call, Body) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
 
 /// One method of one path.
 pub(crate) struct Route {
@@ -181,9 +181,14 @@ impl Route {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
         let method: Method = method.parse().expect("the method of a route is one");
         let has_body = has_body(&method);
-        let handler = move |call: Call| {
-            let input = if has_body { call.json() } else { call.query() };
-            async move { handle(call, input?).await.map(Answer::into_response) }.boxed()
+        let bytes_max = if needs.role == Role::Unspecified { PUBLIC_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+        let handler = move |mut call: Call, body| {
+            let served = async move {
+                call.body = read_body(&call, body, bytes_max).await?;
+                let input = if has_body { call.json() } else { call.query() };
+                handle(call, input?).await.map(Answer::into_response)
+            };
+            served.boxed()
         };
         Route {
             method,
@@ -193,6 +198,19 @@ impl Route {
             input: I::json_schema,
             output: O::describe,
             handler: Box::new(handler),
+        }
+    }
+
+    /// The route that pushes rows. Its input is its query, because its body has the rows.
+    pub(crate) fn of_push(path: &'static str, summary: &'static str) -> Route {
+        Route {
+            method: Method::POST,
+            path,
+            needs: Needs::role(Role::Push, "push"),
+            summary,
+            input: push::Options::json_schema,
+            output: Json::<push::Pushed>::describe,
+            handler: Box::new(|call, body| push::serve(call, body).boxed()),
         }
     }
 
@@ -225,19 +243,17 @@ impl Route {
             segments,
             resolved: None,
         };
-        let mut bytes_max = PUBLIC_BODY_BYTES_MAX;
-        if role != Role::Unspecified {
+        // A push cannot learn where its rows go without being admitted.
+        if ![Role::Unspecified, Role::Push].contains(&role) {
             let (role, verb, job_id) = (role.into(), verb.to_owned(), call.job_id().to_owned());
             call.caller =
                 call.cluster.authorize(v1::AuthorizeRequest { role, verb, job_id, is_recorded }).await?;
-            bytes_max = BODY_BYTES_MAX;
             // Once, so that all steps of a request mean the same job. Workers know only ids.
             if !call.job_id().is_empty() && call.job_id().parse::<JobId>().is_err() {
                 call.resolved = call.job().await?.summary.map(|summary| summary.job_id);
             }
         }
-        call.body = read_body(&call, body, bytes_max).await?;
-        (self.handler)(call).await
+        (self.handler)(call, body).await
     }
 }
 
@@ -245,7 +261,7 @@ pub(crate) fn has_body(method: &Method) -> bool {
     [Method::POST, Method::PUT].contains(method)
 }
 
-async fn read_body(call: &Call, body: Body, bytes_max: usize) -> Result<Bytes> {
+pub(crate) async fn read_body(call: &Call, body: Body, bytes_max: usize) -> Result<Bytes> {
     // Only Flink's clients send such a body, and it has a jar or a graph of Java objects.
     if guard::text(&call.request.headers, header::CONTENT_TYPE)
         .is_some_and(|kind| kind.starts_with("multipart/"))

@@ -15,6 +15,7 @@ use crate::lookup::Lookup;
 use crate::over::Over;
 use crate::pattern::Pattern;
 use crate::process::{PROCESS, Process};
+use crate::push::{KEPT_REPLIES, KeptIds, PUSHED_IDS};
 use crate::quality::Quality;
 use crate::rebuild::{Ceiling, DISCARD, RECONCILE, RESTATES};
 use crate::reconcile::Reconcile;
@@ -105,6 +106,8 @@ pub enum OperatorKind {
     NewestRows(NewestRows),
     /// Keeps the rows that a keyed sink ought to have, and corrects its target. Only rebuilds have it.
     Reconcile(Reconcile),
+    /// Keeps the ids of pushed rows, or the replies to them. Only the planner adds it to a job.
+    KeptIds(KeptIds),
 }
 
 /// Settings of `filter`.
@@ -445,6 +448,8 @@ const OF_PLANNER: &[(&str, Reader)] = &[
         })
     }),
     (RECONCILE, |settings| OperatorKind::Reconcile(Reconcile::read(settings))),
+    (PUSHED_IDS, |settings| OperatorKind::KeptIds(KeptIds::read(settings))),
+    (KEPT_REPLIES, |settings| OperatorKind::KeptIds(KeptIds::read(settings))),
     (DISCARD, |_| OperatorKind::Union),
     (LAST_ROWS, |of| OperatorKind::LastRows(RowsByKey { key: columns(of, "key", true) })),
     (NEWEST_ROWS, |of| {
@@ -629,6 +634,7 @@ impl OperatorKind {
                 Some(if input == 0 { join.left_key.clone() } else { join.right_key.clone() })
             }
             OperatorKind::Join(join) => join.keys.get(input).cloned(),
+            OperatorKind::KeptIds(kept) => Some(kept.key(input)),
             _ => self.partition_key(),
         }
     }

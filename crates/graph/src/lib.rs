@@ -24,6 +24,7 @@ pub mod pattern;
 pub mod plan;
 pub mod process;
 pub mod properties;
+pub mod push;
 pub mod quality;
 pub mod rebuild;
 pub mod reconcile;

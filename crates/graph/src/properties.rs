@@ -114,6 +114,7 @@ impl OperatorKind {
             },
             Kind::ChangeTime(_) | Kind::FinalRows(_) | Kind::Changelog(_) | Kind::LastRows(_) => none,
             Kind::Reconcile(_) => none,
+            Kind::KeptIds(kept) => Properties { keeps_provenance: kept.ids.len() == 1, ..none },
             Kind::RulesSample | Kind::RulesCheck(_) | Kind::FencesCheck(_) | Kind::QualityResults(_) => none,
         }
     }

@@ -26,6 +26,7 @@ mod corrections;
 mod deletions;
 mod kinds;
 mod prune;
+mod push;
 mod rules;
 mod window_keys;
 
@@ -168,6 +169,7 @@ impl Resolver<'_> {
                         resolved.parallelism = resolved.parallelism.min(self.options.key_group_count);
                     }
                 }
+                problems.extend(push::complete(&mut resolved, &mut operators).err());
                 rules::choose_switch(&mut resolved, self.options);
                 rules::choose_wait(&mut resolved, &operators, self.catalog);
                 problems.extend(corrections::complete(&mut resolved, corrected, &operators).err());
@@ -192,6 +194,7 @@ impl Resolver<'_> {
         inputs: &mut [ResolvedInput],
     ) -> Option<(ResolvedInput, CorrectedStream)> {
         for input in inputs.iter_mut() {
+            push::drop_repeated(operators, input);
             if input.output == OutputTag::Counts {
                 *input = insert_results(operators, input);
             }

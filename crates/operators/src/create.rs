@@ -87,6 +87,7 @@ fn of_kind(
         OperatorKind::LastRows(descriptor) => last_rows::create(&descriptor, context),
         OperatorKind::NewestRows(descriptor) => newest_rows::create(&descriptor, context),
         OperatorKind::Reconcile(descriptor) => crate::reconcile::create(&descriptor, context),
+        OperatorKind::KeptIds(descriptor) => crate::kept_ids::create(&descriptor, context),
         OperatorKind::Source | OperatorKind::Sink => Err(OperatorError::internal(format!(
             "'{}' of kind '{}' is a connector, not an operator",
             planned.uid, planned.kind

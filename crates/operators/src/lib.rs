@@ -57,6 +57,7 @@ mod every_change;
 mod forgotten;
 mod functions;
 mod held_output;
+mod kept_ids;
 mod kept_results;
 mod kept_rows;
 mod key_records;

@@ -24,7 +24,7 @@ use crate::{Options, Outcome, Run, SinkComparison, totals};
 pub const REFUSED: &str = "refused";
 const FILE_SINKS: [&str; 2] = ["file_sink", "append_sink"];
 /// They change nothing outside of the cluster.
-const HARMLESS: [&str; 3] = ["blackhole", "live", "print"];
+const HARMLESS: [&str; 4] = ["blackhole", "live", "print", "reply_sink"];
 
 /// Which rows of a sink are meant.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -213,7 +213,7 @@ impl Sink {
         Ok(())
     }
 
-    fn table(&self, run: Run, side: Side) -> anyhow::Result<(Table, Method)> {
+    pub fn table(&self, run: Run, side: Side) -> anyhow::Result<(Table, Method)> {
         let output = self.runs.get(&run).with_context(|| format!("there was no {} run", run.name()))?;
         let totals = totals::schema();
         let (parts, schema, key, may_repeat) =

@@ -66,13 +66,17 @@ pub struct Engine {
 
 impl Default for Engine {
     fn default() -> Engine {
-        // A worker replaces these sinks, and the source of savepoints, by its own.
+        // A worker replaces these sinks and sources by its own.
         let registry = weir_connectors::registry()
             .with_callee(weir_python::Python::default())
             .with_sink(weir_worker::results::ResultSink::default())
             .with_callee(weir_onnx::Onnx)
             .with_connector(&savepoint::CONNECTOR)
             .with_source(SavepointSource::default())
+            .with_connector(&weir_worker::push::PUSH)
+            .with_source(weir_worker::push::PushSource::default())
+            .with_connector(&weir_worker::push::REPLY)
+            .with_sink(weir_worker::push::ReplySink::default())
             .with_connector(&weir_worker::live::CONNECTOR)
             .with_sink(weir_worker::live::LiveSink::default());
         Engine { registry, functions: Functions::default(), has_exports: true }

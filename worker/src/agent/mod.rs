@@ -46,6 +46,7 @@ use crate::exchange::transport::{
 use crate::exchange::{Inbox, TonicTransport, Transport};
 use crate::inspect::{self, Taps};
 use crate::live::LiveSink;
+use crate::push::{self, PushSource, ReplySink};
 use crate::results::ResultSink;
 use crate::seed::Seeds;
 use crate::snapshot::CheckpointStores;
@@ -152,12 +153,12 @@ async fn run_until(
         None => None,
     };
     let addresses = Addresses::of(&config, data.address, web.as_ref().map(|web| web.address))?;
-    let (results, live) = (ResultSink::default(), LiveSink::default());
-    let worker = assemble(&config, registry.with_sink(results.clone()).with_sink(live.clone()), clock);
+    let served = ServedConnectors::default();
+    let worker = assemble(&config, served.add_to(registry), clock);
     tracing::info!(worker = %worker.id, data = %addresses.data, slots = config.slots, "worker starts");
     let closed = CancellationToken::new();
     let servers = TaskTracker::new();
-    let readers = (results, live, worker.environment.clone());
+    let readers = (served, worker.environment.clone());
     servers.spawn(serve_data(data, worker.inbox.clone(), readers, closed.clone()));
     if let Some(web) = web {
         // Not in the server's task, which may begin after the worker is ready: earlier metrics would be lost.
@@ -262,24 +263,47 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>) ->
     }
 }
 
+/// Calls that a peer may give up before the server has seen them. Beyond that, its connection is closed with
+/// all other calls, and the deadlines of many pushes can pass at once.
+const ABANDONED_CALLS_MAX: usize = 16_384;
+
+/// The connectors that clients and gateways reach at the data address.
+#[derive(Default)]
+struct ServedConnectors {
+    results: ResultSink,
+    live: LiveSink,
+    pushes: PushSource,
+    replies: ReplySink,
+}
+
+impl ServedConnectors {
+    fn add_to(&self, registry: Registry) -> Registry {
+        let registry = registry.with_sink(self.results.clone()).with_sink(self.live.clone());
+        registry.with_source(self.pushes.clone()).with_sink(self.replies.clone())
+    }
+}
+
 async fn serve_data(
     listener: Listener,
     inbox: Inbox,
-    (results, live, environment): (ResultSink, LiveSink, Environment),
+    (connectors, environment): (ServedConnectors, Environment),
     closed: CancellationToken,
 ) {
     let Environment { registry, taps, clock, .. } = environment;
+    let ServedConnectors { results, live, pushes, replies } = connectors;
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(HTTP_FRAME_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .add_service(InterceptedService::new(inbox.service(), only_nodes))
         .add_service(InterceptedService::new(functions::Importer::service(registry), only_nodes))
         // Clients may call them: whoever may submit a job can read its sources anyway.
         .add_service(results.service())
         .add_service(inspect::service(taps, Arc::clone(&clock)))
+        .add_service(push::service(pushes, replies, Arc::clone(&clock)))
         .add_service(live.service(clock))
         .serve_with_incoming_shutdown(listener.incoming, closed.cancelled())
         .await;

@@ -435,7 +435,7 @@ impl TaskParts {
     fn reader_context(&self, planned: &PlannedOperator) -> ReaderContext {
         ReaderContext {
             uid: planned.uid.clone(),
-            settings: planned.settings.clone(),
+            settings: crate::push::with_job(&planned.kind, planned.settings.clone(), self.job),
             subtask: self.key.subtask,
             parallelism: self.vertex().parallelism,
             splits: self.source.splits.clone(),

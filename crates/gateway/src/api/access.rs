@@ -59,7 +59,7 @@ pub(super) async fn tokens(call: Call, _: Nothing) -> Result<Json<v1::ListTokens
 #[serde(deny_unknown_fields)]
 pub(super) struct NewToken {
     name: String,
-    /// VIEWER, OPERATOR or ADMIN.
+    /// PUSH, VIEWER, OPERATOR or ADMIN.
     role: String,
     /// The names of the jobs that it may touch, with `*` for any text; by default all.
     #[serde(default)]
@@ -72,8 +72,8 @@ pub(super) struct NewToken {
 pub(super) async fn create(call: Call, new: NewToken) -> Result<Json<v1::CreateTokenResponse>> {
     let NewToken { name, role, jobs, lifetime_ms } = new;
     let role = Role::from_str_name(&format!("TOKEN_ROLE_{}", role.to_uppercase()));
-    let role = role.ok_or_else(|| ApiError::bad_request("'role' must be VIEWER, OPERATOR or ADMIN"))?.into();
-    let request = v1::CreateTokenRequest { name, role, jobs, lifetime_ms };
+    let role = role.ok_or_else(|| ApiError::bad_request("'role' must be PUSH, VIEWER, OPERATOR or ADMIN"))?;
+    let request = v1::CreateTokenRequest { name, role: role.into(), jobs, lifetime_ms };
     Ok(Json(call.cluster.access()?.create_token(request).await?.into_inner()))
 }
 

@@ -68,6 +68,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Gives up its rebuild, rewind or reread.", named::cancel_rebuild),
         R::new("POST /api/named-jobs/{name}/suspend", operator("suspend"), "Suspends it.", named::suspend),
         R::new("POST /api/named-jobs/{name}/resume", operator("resume"), "Starts it again.", named::resume),
+        R::of_push("/api/named-jobs/{name}/tables/{table}", "Pushes rows, and may wait for a reply."),
         R::new("GET /api/sql/catalog", operator("read catalog"), "The cluster's catalog.", catalog::list),
         R::new("GET /api/sql/catalog/table", operator("read catalog"), "A table or view.", catalog::table),
         R::new("GET /api/sql/words", operator("check"), "Functions and connectors.", editor::words),

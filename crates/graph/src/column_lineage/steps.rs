@@ -172,6 +172,8 @@ impl<'a, 'p> Step<'a, 'p> {
             }
             Kind::Source | Kind::Sink | Kind::KeyBy(_) | Kind::RulesSample | Kind::Reconcile(_) => {}
             Kind::Changelog(_) | Kind::LastRows(_) | Kind::NewestRows(_) | Kind::AppendOnly(_) => {}
+            Kind::KeptIds(kept) if kept.ids.len() > 1 => self.added = self.everything(Transformation),
+            Kind::KeptIds(kept) => self.rank(&kept.ids, Links::new()),
         }
         Some(())
     }

@@ -138,6 +138,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
         OperatorKind::Changelog(_)
         | OperatorKind::LastRows(_)
         | OperatorKind::NewestRows(_)
+        | OperatorKind::KeptIds(_)
         | OperatorKind::RulesSample
         | OperatorKind::RulesCheck(_)
         | OperatorKind::FencesCheck(_)

@@ -266,6 +266,8 @@ fn bound(step: &Step<'_>, finite: &[bool], lifetime: Option<i64>, catalog: &dyn 
             Bound::Missing(Growth::ResultRows)
         }
         Kind::Pattern(_) => Bound::Ttl,
+        // It forgets by the wall clock.
+        Kind::KeptIds(_) => Bound::Inherent,
         // It lasts only as long as a rebuild.
         Kind::Reconcile(_) => Bound::Inherent,
         Kind::Window(_) | Kind::WindowJoin(_) | Kind::WindowTopN(_) | Kind::Absence(_) => Bound::Inherent,

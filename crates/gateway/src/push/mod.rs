@@ -1,0 +1,223 @@
+//! The route that pushes rows into a named job, and waits for their checkpoint or for the job's reply.
+//!
+//! A request is sent to a worker again only where that cannot double a row: when nothing was taken, or when
+//! it waits for a reply, because its row has an id then.
+
+mod routes;
+
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tonic::{Code, Status};
+use weir_client::connection::ANSWER_BYTES_MAX;
+use weir_proto::v1::push_service_client::PushServiceClient;
+use weir_proto::{PUSH_BYTES_MAX, v1};
+
+pub(crate) use self::routes::PushRoutes;
+use self::routes::{RETRY_PAUSE, VALID_FOR};
+use crate::error::{ApiError, Result};
+use crate::guard;
+use crate::route::{Call, json, read_body};
+
+/// Most bytes of the requests that wait in one gateway.
+pub(crate) const WAITING_BYTES_MAX: usize = 256 << 20;
+/// What a request takes beside its body.
+const REQUEST_BYTES: usize = 16 << 10;
+const CHECKPOINT_DEADLINE_MS: u64 = 60_000;
+const REPLY_DEADLINE_MS: u64 = 1000;
+const DEADLINE_MS_MAX: u64 = 600_000;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Options {
+    /// What the answer waits for: `checkpoint`, the default, or `reply`.
+    wait: Option<String>,
+    /// How long it waits, up to 600,000 ms: by default 60,000 for a checkpoint, and 1,000 for a reply.
+    deadline_ms: Option<u64>,
+    /// What stands in for a reply that does not come in time: JSON, or else a text.
+    default: Option<String>,
+}
+
+/// The answer. It has `row_count` if it has waited for a checkpoint, and the rest if for a reply.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct Pushed {
+    /// The rows that a checkpoint holds, repeated ones too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    row_count: Option<u64>,
+    /// The job's row for the id, or the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reply: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_default: Option<bool>,
+    /// Why it is the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+/// What a request has come to, for the answer when its deadline passes.
+enum Stage {
+    /// No worker has its rows, for this reason.
+    NotTaken(String),
+    Sent,
+}
+
+struct Push<'a> {
+    call: &'a Call,
+    wants_reply: bool,
+    stage: Stage,
+}
+
+/// Serves the route. The leader admits the caller when it says where the rows go, before the body is read.
+pub(crate) async fn serve(call: Call, body: Body) -> Result<Response> {
+    let options: Options = call.query()?;
+    let (wants_reply, deadline_ms) = options.check()?;
+    let stage = Stage::NotTaken("the cluster or the body is slow".to_owned());
+    let mut push = Push { call: &call, wants_reply, stage };
+    let outcome = call.gateway().within(Duration::from_millis(deadline_ms), push.run(body)).await;
+    let failure = match outcome.unwrap_or_else(|| Err(push.too_late(deadline_ms))) {
+        Ok(response) => return Ok(response),
+        Err(failure) => failure,
+    };
+    if !(failure.status.is_server_error() || failure.status == StatusCode::TOO_MANY_REQUESTS) {
+        return Err(failure);
+    }
+    let Some(default) = options.default else {
+        return Ok(([(header::RETRY_AFTER, HeaderValue::from_static("1"))], failure).into_response());
+    };
+    let reply = Some(serde_json::from_str(&default).unwrap_or(Value::String(default)));
+    let reason = Some(failure.message());
+    Ok(json(StatusCode::OK, &Pushed { reply, is_default: Some(true), reason, row_count: None }))
+}
+
+impl Options {
+    /// Whether the request waits for a reply, and how many milliseconds.
+    fn check(&self) -> Result<(bool, u64)> {
+        let wants_reply = match self.wait.as_deref() {
+            None | Some("checkpoint") => false,
+            Some("reply") => true,
+            Some(_) => return Err(ApiError::bad_request("'wait' must be checkpoint or reply")),
+        };
+        if self.default.is_some() && !wants_reply {
+            return Err(ApiError::bad_request("'default' stands in for a reply: add wait=reply"));
+        }
+        match self.deadline_ms.unwrap_or(if wants_reply { REPLY_DEADLINE_MS } else { CHECKPOINT_DEADLINE_MS })
+        {
+            deadline_ms @ 1..=DEADLINE_MS_MAX => Ok((wants_reply, deadline_ms)),
+            _ => Err(ApiError::bad_request(format!("'deadline_ms' must be from 1 to {DEADLINE_MS_MAX}"))),
+        }
+    }
+}
+
+impl Push<'_> {
+    async fn run(&mut self, body: Body) -> Result<Response> {
+        let call = self.call;
+        let mut route = self.locate(VALID_FOR).await?;
+        if guard::text(&call.request.headers, header::CONTENT_ENCODING).is_some_and(|kind| kind != "identity")
+        {
+            return Err(ApiError::new(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "send the body without compression",
+            ));
+        }
+        let body = read_body(call, body, PUSH_BYTES_MAX).await?;
+        let room = call.gateway().pushed_bytes.try_acquire_many((body.len() + REQUEST_BYTES) as u32);
+        let _room = room.map_err(|_| {
+            ApiError::too_many("too many requests wait in this gateway; no row was taken: try again later")
+        })?;
+        loop {
+            self.stage = Stage::Sent;
+            let failure = match self.send(&route, body.clone()).await? {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            match failure.code() {
+                Code::NotFound if !self.wants_reply => {
+                    self.stage = Stage::NotTaken("the job's source does not run".to_owned());
+                }
+                Code::InvalidArgument | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented => {
+                    return Err(failure.into());
+                }
+                _ if self.wants_reply => {}
+                _ => {
+                    // The next request must not go to a worker that is gone.
+                    call.gateway().push_routes.doubt(call);
+                    return Err(unknown(&weir_proto::net::reason(&failure)));
+                }
+            }
+            call.gateway().config.clock.sleep(RETRY_PAUSE).await;
+            route = self.locate(RETRY_PAUSE).await?;
+        }
+    }
+
+    /// Waits while the job does not run, as in an upgrade, or no coordinator leads.
+    async fn locate(&mut self, mut age_max: Duration) -> Result<v1::PushRoute> {
+        let gateway = self.call.gateway();
+        loop {
+            match gateway.push_routes.find(self.call, age_max).await {
+                Ok(route) if self.wants_reply && route.reply_sink.is_empty() => {
+                    let table = self.call.segment("table");
+                    return Err(ApiError::conflict(format!(
+                        "the job has no reply sink for '{table}': add one"
+                    )));
+                }
+                Err(failure) if failure.status == StatusCode::SERVICE_UNAVAILABLE => {
+                    if let Stage::NotTaken(reason) = &mut self.stage {
+                        *reason = failure.message();
+                    }
+                }
+                found => return found,
+            }
+            gateway.config.clock.sleep(RETRY_PAUSE).await;
+            age_max = RETRY_PAUSE;
+        }
+    }
+
+    /// The inner error is that of a worker.
+    async fn send(&self, route: &v1::PushRoute, body: Bytes) -> Result<Result<Response, Status>> {
+        let client = |address| {
+            let channel = self.call.gateway().worker(address)?;
+            Ok::<_, ApiError>(PushServiceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
+        };
+        let job_id = route.job_id.clone();
+        let source = route.source.clone();
+        let request = v1::PushRequest { job_id: job_id.clone(), source, body, wants_reply: self.wants_reply };
+        let taken = match client(&route.source_address)?.push(request).await {
+            Ok(taken) => taken.into_inner(),
+            Err(failure) => return Ok(Err(failure)),
+        };
+        if !self.wants_reply {
+            return Ok(Ok(json(
+                StatusCode::OK,
+                &Pushed { row_count: Some(taken.row_count), ..Pushed::default() },
+            )));
+        }
+        let request = v1::AwaitReplyRequest { job_id, sink: route.reply_sink.clone(), id: taken.id };
+        Ok(client(&route.reply_address)?.await_reply(request).await.map(|reply| {
+            // Not through a parser, which would round decimals.
+            let body = format!(r#"{{"reply":{},"is_default":false}}"#, reply.into_inner().row);
+            ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+        }))
+    }
+
+    fn too_late(&self, deadline_ms: u64) -> ApiError {
+        match &self.stage {
+            Stage::NotTaken(reason) => {
+                ApiError::unavailable(format!("no row was taken within {deadline_ms} ms: {reason}"))
+            }
+            Stage::Sent if self.wants_reply => ApiError::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                format!("no reply has come within {deadline_ms} ms"),
+            ),
+            Stage::Sent => unknown(&format!("no checkpoint has confirmed them within {deadline_ms} ms")),
+        }
+    }
+}
+
+fn unknown(reason: &str) -> ApiError {
+    ApiError::unavailable(format!("it is not known whether the rows are kept, so send them again: {reason}"))
+}
