@@ -21,6 +21,7 @@ mod exit;
 mod explain;
 mod gateway;
 pub mod job_file;
+mod job_test;
 pub mod lag;
 pub mod logging;
 pub mod manual;
@@ -85,6 +86,7 @@ fn further_commands() -> impl Iterator<Item = clap::Command> {
         standby::command(),
         state::command(),
         explain::command(),
+        job_test::command(),
         #[cfg(target_os = "linux")]
         chaos::command(),
         #[cfg(feature = "kubernetes")]
@@ -115,7 +117,8 @@ pub fn main() -> ! {
     weir::trim::prepare(memory_of(&matches));
     let result = logging::install(&arguments).and_then(|()| {
         let runtime = tokio::runtime::Runtime::new()?;
-        if !arguments.command.has_own_cluster() && matches.subcommand_name() != Some("chaos") {
+        let is_rehearsal = matches!(matches.subcommand_name(), Some("chaos" | job_test::NAME));
+        if !arguments.command.has_own_cluster() && !is_rehearsal {
             let token = if arguments.command.is_server() {
                 None
             } else {
@@ -159,6 +162,7 @@ async fn execute(mut command: Command, matches: &ArgMatches) -> anyhow::Result<(
     match matches.subcommand() {
         Some((standby::NAME, own)) => return standby::run(own).await,
         Some((state::NAME, own)) => return state::run(own).await,
+        Some((job_test::NAME, own)) => return job_test::run(own).await,
         #[cfg(target_os = "linux")]
         Some((chaos::NAME, own)) => return chaos::run(own).await,
         #[cfg(feature = "kubernetes")]

@@ -57,8 +57,10 @@ pub(crate) fn command() -> clap::Command {
 
 /// The options of all commands. Log and network are set up as for `weir list`.
 pub(crate) fn common_arguments(own: &ArgMatches) -> Result<Arguments, clap::Error> {
+    // `weir test` has no coordinator.
+    let coordinator = own.try_get_one::<String>("coordinator").ok().flatten().cloned().unwrap_or_default();
     Ok(Arguments {
-        command: Command::List(Target::from_arg_matches(own)?),
+        command: Command::List(Target { coordinator }),
         log_format: own.get_one::<LogFormat>("log_format").copied().unwrap_or(LogFormat::Text),
         log_level: own.get_one::<String>("log_level").cloned(),
         token_file: own.get_one::<PathBuf>("token_file").cloned(),

@@ -2,8 +2,10 @@
 
 use std::fmt::Write;
 
+pub use weir_rehearsal::junit::escape;
+
 use crate::chart::{draw, family};
-use crate::report::{Report, Suite, printable, seconds};
+use crate::report::{Report, Suite, seconds};
 use crate::tally::Tally;
 use crate::verdict::Verdict;
 
@@ -30,11 +32,6 @@ svg text{font:11px system-ui,sans-serif;fill:var(--soft)}svg .title{font-size:12
 .dot{display:inline-block;width:10px;height:10px;border-radius:2px;margin-right:6px}
 details{margin:8px 0}summary{cursor:pointer}
 "#;
-
-/// Text as HTML or XML.
-pub fn escape(text: &str) -> String {
-    printable(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
 
 /// The whole page.
 pub fn page(suite: &Suite) -> String {

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde::Serialize;
+pub use weir_rehearsal::junit::printable;
 
 use crate::ground::{Ground, Machine};
 use crate::run::Plan;
@@ -268,12 +269,6 @@ pub fn command_line(program: &str, shown: impl Fn(String) -> String) -> String {
         false => format!(" '{}'", word.replace('\'', "'\\''")),
     });
     program.to_owned() + &quoted.collect::<String>()
-}
-
-/// Text without the characters that a terminal would obey, or that XML forbids.
-pub fn printable(text: &str) -> String {
-    let is_odd = |letter: char| letter.is_control() || matches!(letter, '\u{fffe}' | '\u{ffff}');
-    text.replace(|letter| is_odd(letter) && !matches!(letter, '\n' | '\t'), "\u{fffd}")
 }
 
 /// A line on standard output. A reader that has gone is no reason to stop.

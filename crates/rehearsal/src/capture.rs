@@ -7,6 +7,7 @@ use std::io::{self, BufWriter};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use arrow_array::RecordBatch;
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::Schema;
 use async_trait::async_trait;
@@ -70,7 +71,7 @@ impl SinkFactory for CaptureSink {
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        Ok(Box::new(Writer { directory: stand_in::own(&context.settings)?, part_count: 0, open: None }))
+        Ok(Box::new(Writer::new(stand_in::own(&context.settings)?)))
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
@@ -78,7 +79,7 @@ impl SinkFactory for CaptureSink {
     }
 }
 
-struct Writer {
+pub struct Writer {
     directory: PathBuf,
     part_count: u64,
     open: Option<OpenPart>,
@@ -90,29 +91,59 @@ struct OpenPart {
     rows: usize,
 }
 
-#[async_trait]
-impl SinkWriter for Writer {
-    async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
+impl Writer {
+    pub fn new(directory: PathBuf) -> Writer {
+        Writer { directory, part_count: 0, open: None }
+    }
+
+    pub fn add(&mut self, rows: &RecordBatch) -> Result<()> {
         let part = match &mut self.open {
             Some(part) => part,
             None => {
                 self.part_count += 1;
                 let name = format!("{:010}-{}", self.part_count, Uuid::new_v4().simple());
                 let file = File::create_new(self.directory.join(&name)).map_err(unusable)?;
-                let file = StreamWriter::try_new_buffered(file, batch.records.schema_ref())?;
+                let file = StreamWriter::try_new_buffered(file, rows.schema_ref())?;
                 self.open.insert(OpenPart { name, file, rows: 0 })
             }
         };
-        part.file.write(&batch.records).map_err(unusable)?;
-        part.rows += batch.num_rows();
-        Ok(Vec::new())
+        part.file.write(rows).map_err(unusable)?;
+        part.rows += rows.num_rows();
+        Ok(())
+    }
+
+    /// Finishes the open part, and returns the name under which it is to be published.
+    fn close(&mut self) -> Result<Option<String>> {
+        let Some(OpenPart { name, mut file, rows }) = self.open.take() else { return Ok(None) };
+        file.finish().and_then(|()| file.flush()).map_err(unusable)?;
+        Ok(Some(format!("{name}-{rows}.arrows")))
+    }
+
+    /// Publishes its rows at once, where there is no checkpoint to wait for.
+    pub fn publish(&mut self) -> Result<()> {
+        self.close()?.map_or(Ok(()), |name| publish(&self.directory, &name))
+    }
+}
+
+fn publish(directory: &Path, name: &str) -> Result<()> {
+    let (hidden, _) = name.rsplit_once('-').ok_or_else(|| unusable("a part has no name"))?;
+    let target = directory.join(name);
+    match fs::rename(directory.join(hidden), &target) {
+        Err(error) if !target.exists() => Err(unusable(error)),
+        _ => Ok(()),
+    }
+}
+
+#[async_trait]
+impl SinkWriter for Writer {
+    async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
+        self.add(&batch.records).map(|()| Vec::new())
     }
 
     async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
         let mut output = PreparedOutput::default();
-        if let Some(OpenPart { name, mut file, rows }) = self.open.take() {
-            file.finish().and_then(|()| file.flush()).map_err(unusable)?;
-            output.items.push(Value::Text(format!("{name}-{rows}.arrows")).into());
+        if let Some(name) = self.close()? {
+            output.items.push(Value::Text(name).into());
         }
         Ok(output)
     }
@@ -127,16 +158,7 @@ struct Committer(PathBuf);
 #[async_trait]
 impl SinkCommitter for Committer {
     async fn publish(&mut self, _cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
-        for committable in committables {
-            let name = committable.description.as_text().unwrap_or_default();
-            let (hidden, _) = name.rsplit_once('-').ok_or_else(|| unusable("a part has no name"))?;
-            let target = self.0.join(name);
-            if let Err(error) = fs::rename(self.0.join(hidden), &target)
-                && !target.exists()
-            {
-                return Err(unusable(error));
-            }
-        }
-        Ok(())
+        let mut names = committables.iter().map(|part| part.description.as_text().unwrap_or_default());
+        names.try_for_each(|name| publish(&self.0, name))
     }
 }

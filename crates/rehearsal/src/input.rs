@@ -101,6 +101,29 @@ impl Manifest {
     }
 }
 
+/// The context of a reader that has all splits.
+pub fn reader_context(
+    uid: &OperatorUid,
+    (settings, splits): (&BTreeMap<String, Value>, &[Split]),
+    clock: Arc<dyn Clock>,
+) -> anyhow::Result<ReaderContext> {
+    Ok(ReaderContext {
+        uid: uid.clone(),
+        settings: settings.clone(),
+        subtask: SubtaskIndex(0),
+        parallelism: 1,
+        split_count: u32::try_from(splits.len())?,
+        splits: splits.to_vec(),
+        projection: None,
+        batch_rows: BATCH_ROWS,
+        notes_provenance: false,
+        flush_interval: Duration::from_millis(20),
+        memory: MemoryBudget::unlimited(),
+        clock,
+        gauges: Gauges::default(),
+    })
+}
+
 /// Reads all splits of a source in this process. The source hears of no checkpoint.
 pub struct Scan {
     reader: Box<dyn SourceReader>,
@@ -118,21 +141,7 @@ impl Scan {
         (settings, splits): (&BTreeMap<String, Value>, &[Split]),
     ) -> anyhow::Result<Scan> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-        let context = ReaderContext {
-            uid: uid.clone(),
-            settings: settings.clone(),
-            subtask: SubtaskIndex(0),
-            parallelism: 1,
-            split_count: u32::try_from(splits.len())?,
-            splits: splits.to_vec(),
-            projection: None,
-            batch_rows: BATCH_ROWS,
-            notes_provenance: false,
-            flush_interval: Duration::from_millis(20),
-            memory: MemoryBudget::unlimited(),
-            clock: Arc::clone(&clock),
-            gauges: Gauges::default(),
-        };
+        let context = reader_context(uid, (settings, splits), Arc::clone(&clock))?;
         let reader = factory.reader(context).await?;
         Ok(Scan { reader, clock, deadline: None, records: 0, has_ended: false })
     }

@@ -1,5 +1,6 @@
 //! Makes a production job safe to run several times, and compares what the runs wrote. Sources end where
-//! their input ends now, and sinks are captured or write to scratch places.
+//! their input ends now, and sinks are captured or write to scratch places. [`job_test`] runs a job on the
+//! rows of a test instead.
 //!
 //! It starts no process and links no connector. What it needs of one is in
 //! [`weir_operator_api::rehearsal`].
@@ -7,6 +8,8 @@
 mod capture;
 mod diff;
 mod input;
+pub mod job_test;
+pub mod junit;
 mod merged;
 mod order;
 mod recording;

@@ -84,16 +84,30 @@ impl Recorder {
             let start = reader.split_start(split);
             (split.index.0, STARTS.iter().position(|known| *known == start).unwrap_or_default())
         };
+        Recorder::create(directory, &schema, splits.iter().map(start).collect(), reader.stall())
+    }
+
+    /// For rows that no connector has read.
+    pub fn of_one_split(directory: &Path, schema: SchemaRef, split: SplitIndex) -> anyhow::Result<Recorder> {
+        Recorder::create(directory, &schema, [(split.0, 0)].into(), Stall::default())
+    }
+
+    fn create(
+        directory: &Path,
+        schema: &SchemaRef,
+        starts: BTreeMap<u32, usize>,
+        stall: Stall,
+    ) -> anyhow::Result<Recorder> {
         let path = directory.join(ROWS);
         Ok(Recorder {
-            file: FileWriter::try_new_buffered(File::create(&path)?, &schema)?,
+            file: FileWriter::try_new_buffered(File::create(&path)?, schema)?,
             path,
-            recording: Recording { starts: splits.iter().map(start).collect(), events: Vec::new() },
             batch_count: 0,
             arrival_times: Vec::new(),
-            open: splits.iter().map(|split| split.index.0).collect(),
-            rows_by_split: splits.iter().map(|split| (split.index.0, 0)).collect(),
-            stall: reader.stall(),
+            open: starts.keys().copied().collect(),
+            rows_by_split: starts.keys().map(|split| (*split, 0)).collect(),
+            recording: Recording { starts, events: Vec::new() },
+            stall,
             hold: None,
         })
     }

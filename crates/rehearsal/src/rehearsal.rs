@@ -335,7 +335,7 @@ impl Rehearsal {
     }
 }
 
-fn checked_plan(job: &SubmittedJob, catalog: &dyn Catalog) -> anyhow::Result<JobPlan> {
+pub fn checked_plan(job: &SubmittedJob, catalog: &dyn Catalog) -> anyhow::Result<JobPlan> {
     weir_graph::plan::plan(job, catalog).map_err(|problems| {
         anyhow!(problems.iter().fold("the job has problems:".to_owned(), |all, of| format!("{all}\n  {of}")))
     })
@@ -355,7 +355,7 @@ fn kind(operator: &SubmittedOperator) -> Option<Kind> {
 
 /// Pacing and faults would make splits idle, and their rows late. Splits that end need no timeout, and the
 /// pace keeps them together.
-fn without_idleness(job: &mut SubmittedJob) -> Vec<String> {
+pub fn without_idleness(job: &mut SubmittedJob) -> Vec<String> {
     let watermarks = job.operators.iter_mut().filter(|step| matches!(kind(step), Some(Kind::Watermark(_))));
     let notes = watermarks.filter_map(|step| {
         let removed = IDLENESS.into_iter().filter(|name| step.settings.remove(*name).is_some());

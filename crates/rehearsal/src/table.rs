@@ -8,7 +8,7 @@ use std::io::BufReader;
 use anyhow::{Context, ensure};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type, Int8Type};
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_ipc::reader::StreamReader;
 use arrow_schema::{DataType, Schema};
 use weir_core::ChangeKind;
@@ -25,6 +25,8 @@ const VALUES_MAX: u64 = 50_000_000;
 /// What the bookkeeping of a row costs, in values.
 const VALUES_PER_ROW: u64 = 6;
 const SAMPLE_BYTES_MAX: usize = 2000;
+/// How many digits survive in a floating-point number, as which YAML and JSON read a decimal.
+pub const EXACT_DIGITS_MAX: usize = 15;
 /// As a floating-point number it is a NaN that no value has here.
 const NULL: u64 = u64::MAX;
 
@@ -107,6 +109,22 @@ impl Table {
         self.part_of(row).1.at_unix_us
     }
 
+    /// The values of these columns as JSON, by the number of their row.
+    pub fn cells(&self, names: &[String]) -> anyhow::Result<Vec<Vec<String>>> {
+        let mut rows = Vec::new();
+        for (_, part) in &self.parts {
+            for batch in batches(part)? {
+                let batch = batch?;
+                let columns = names.iter().filter_map(|name| batch.column_by_name(name)).map(TextColumn::new);
+                let mut columns = columns.collect::<Result<Vec<_>, _>>()?;
+                columns.iter_mut().for_each(|column| quote_inner_decimals(column, false));
+                let cells = |row| Vec::from_iter(columns.iter().map(|column| cell(column, row)));
+                rows.extend((0..batch.num_rows()).map(cells));
+            }
+        }
+        Ok(rows)
+    }
+
     /// A row as JSON.
     pub fn text(&self, row: u32) -> anyhow::Result<String> {
         let (first, part) = self.part_of(row);
@@ -126,6 +144,32 @@ impl Table {
         let shown = &text[..text.floor_char_boundary(SAMPLE_BYTES_MAX)];
         Ok(format!("{shown}{}", if shown.len() < text.len() { " ..." } else { "" }))
     }
+}
+
+/// Makes texts of the decimals in arrays, maps and rows, if their type allows long ones.
+fn quote_inner_decimals(column: &mut TextColumn, is_inner: bool) {
+    match column {
+        TextColumn::Decimal(numbers, _)
+            if is_inner && usize::from(numbers.precision()) > EXACT_DIGITS_MAX =>
+        {
+            let text = |row| numbers.is_valid(row).then(|| numbers.value_as_string(row));
+            *column = TextColumn::Text((0..numbers.len()).map(text).collect());
+        }
+        TextColumn::List(_, items) => quote_inner_decimals(items, true),
+        TextColumn::Row(_, fields) => {
+            fields.iter_mut().for_each(|(_, field)| quote_inner_decimals(field, true))
+        }
+        _ => {}
+    }
+}
+
+/// A value as JSON that is read back exactly.
+fn cell(column: &TextColumn, row: usize) -> String {
+    let mut text = Vec::new();
+    write_value(column, row, &mut text);
+    let is_long = text.iter().filter(|byte| byte.is_ascii_digit()).count() > EXACT_DIGITS_MAX;
+    let quote = if is_long && matches!(column, TextColumn::Decimal(..)) { "\"" } else { "" };
+    format!("{quote}{}{quote}", String::from_utf8_lossy(&text))
 }
 
 pub fn hash(columns: &[&Column], row: u32) -> u64 {

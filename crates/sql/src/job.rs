@@ -8,12 +8,22 @@ use weir_core::Value;
 use weir_graph::SubmittedOperator;
 use weir_graph::limits::OPERATORS_MAX;
 
+use crate::catalog::{Origin, Table};
 use crate::earlier_plan::PRECISION_SUFFIX;
 use crate::limits::too_many_operators;
 use crate::problem::{Position, Result, SqlProblem};
 
 /// Most bytes of a uid that a name of the script may take.
 const STEM_BYTES_MAX: usize = 120;
+
+/// A declared table that a job reads.
+#[derive(Clone, Debug)]
+pub struct ReadTable {
+    /// Its name.
+    pub name: String,
+    /// Its physical and metadata columns, also those that the job does not read.
+    pub columns: Vec<String>,
+}
 
 /// The operators of a job so far.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +41,8 @@ pub struct JobBuilder {
     pub summaries: BTreeSet<String>,
     /// By the uid of a source or lookup, its text columns that may be compared with a literal.
     pub texts_near_literals: BTreeMap<String, BTreeSet<String>>,
+    /// By the uid of a source or lookup, the table that it reads.
+    pub read_tables: BTreeMap<String, ReadTable>,
     /// Options of its tables that do not do what they do in Flink.
     pub warnings: Vec<SqlProblem>,
 }
@@ -82,6 +94,14 @@ impl JobBuilder {
             settings: [("columns".to_owned(), texts(items))].into(),
         });
         uid
+    }
+
+    /// Notes which table a source or lookup reads.
+    pub(crate) fn note_read(&mut self, uid: &str, table: &Table) {
+        let is_stored = |origin: &Origin| matches!(origin, Origin::Physical | Origin::Metadata { .. });
+        let stored = table.columns.iter().filter(|declared| is_stored(&declared.origin));
+        let columns = stored.map(|declared| declared.column.name.clone()).collect();
+        self.read_tables.insert(uid.to_owned(), ReadTable { name: table.name.clone(), columns });
     }
 
     /// Adds a warning, unless the job has it: a table may be read several times.

@@ -118,6 +118,8 @@ pub struct PreparedJob {
     pub settings: SessionSettings,
     /// Which place of the script each operator stands for, by uid.
     pub positions: BTreeMap<String, Position>,
+    /// By the uid of a source or lookup, the declared table that it reads.
+    pub read_tables: BTreeMap<String, crate::job::ReadTable>,
     /// What [`PreparedJob::script`] is made of.
     pub journal: Journal,
 }

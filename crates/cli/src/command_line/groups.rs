@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Watch jobs", &["list", "info", "events", "dlq", "state"]),
     ("Stop and change jobs", &["stop", "cancel", "rescale", "savepoint", "checkpoint", "rules"]),
     ("Manage named jobs", &["history", "rollback", "reread", "suspend", "resume", "delete"]),
-    ("Test and repair", &["diff", "chaos", "publish", "txn"]),
+    ("Test and repair", &["test", "diff", "chaos", "publish", "txn"]),
     (
         "Operate a cluster",
         &["coordinator", "worker", "gateway", "controller", "coordinators", "token", "audit", "standby"],

@@ -277,7 +277,9 @@ impl<'a> Emitter<'a> {
         let (source, conditions) = (self.job.operators.len(), self.needed_rows.remove(&step.id));
         let whole = self.whole_times.get(name).cloned().unwrap_or_default();
         stream.uid = tables::source(&table, &read, &whole, options, self.settings, self.job)?;
-        self.note_texts_near_literals(self.job.operators[source].uid.clone(), name);
+        let source_uid = self.job.operators[source].uid.clone();
+        self.job.note_read(&source_uid, &table);
+        self.note_texts_near_literals(source_uid, name);
         if let Some(conditions) = conditions.filter(|all| !all.is_empty() && tables::skips_rows(&table)) {
             let widened = conditions.into_iter().map(|condition| push_down::before_cut(condition, &table));
             self.job.operators[source]

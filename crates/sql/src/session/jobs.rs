@@ -153,6 +153,7 @@ impl Preparation<'_> {
             is_bounded,
             settings: settings.clone(),
             positions: builder.positions,
+            read_tables: builder.read_tables,
             journal: Default::default(),
         };
         Ok(PlannedJob { prepared, result, logical: plan.logical, physical })

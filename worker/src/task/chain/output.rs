@@ -36,6 +36,12 @@ impl Chain {
         !self.pending.is_empty()
     }
 
+    /// Sends a watermark in the name of the operator at `node`, as a step of `weir test` does.
+    pub fn emit_watermark(&mut self, node: usize, watermark: EventTime) -> Result<(), TaskError> {
+        self.output(node).watermark(watermark);
+        self.check()
+    }
+
     /// Says whether a bad record fails the task, and who keeps those that no sink takes.
     pub fn treat_bad(&mut self, options: LetterOptions, keeper: Option<Arc<LetterKeeper>>) {
         self.bad_treatment.is_fatal = options.fails_on_first;

@@ -85,11 +85,8 @@ impl Emitter<'_> {
                 }
             }
         }
-        let (mut settings, is_constant) = table_settings(
-            &self.plan.table(&lookup.table, &lookup.options)?,
-            &lookup.options,
-            self.settings.time_zone(),
-        )?;
+        let table = self.plan.table(&lookup.table, &lookup.options)?;
+        let (mut settings, is_constant) = table_settings(&table, &lookup.options, self.settings.time_zone())?;
         if facts.is_updating && !is_constant {
             // A row that is taken back must get what it found, so the operator keeps that.
             let ttl_us = self.settings.state_ttl_us();
@@ -105,6 +102,7 @@ impl Emitter<'_> {
         ]);
         settings.extend(condition.map(|condition| ("condition", text(input.lower(&condition).text()))));
         input.uid = self.job.add((&self.place.0, self.place.1), "lookup", &[&input.uid], settings);
+        self.job.note_read(&input.uid, &table);
         self.note_texts_near_literals(input.uid.clone(), &lookup.table);
         input.keys.clear();
         Ok(input)
