@@ -331,7 +331,7 @@ fn committed(site: &Site<'_>, topic: &str) -> Result<Vec<serde_json::Value>, Str
 }
 
 /// The rows of all files that readers see, without headers.
-fn csv_rows(directory: &Path) -> Result<Vec<String>, String> {
+pub(crate) fn csv_rows(directory: &Path) -> Result<Vec<String>, String> {
     let is_hidden =
         |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
     let mut rows = Vec::new();

@@ -21,7 +21,9 @@ use crate::fault::{Kind, Need};
 use crate::ground::Machine;
 use crate::large_state::LargeState;
 use crate::matrix::Matrix;
+use crate::mqtt::Mqtt;
 use crate::orders::Orders;
+use crate::push::Push;
 use crate::report::Report;
 use crate::run::{self, Plan};
 use crate::scan::Scan;
@@ -64,7 +66,9 @@ pub fn workload(scenario: &Scenario) -> anyhow::Result<Box<dyn Workload>> {
         "bank-kafka" => bank(Between::Kafka),
         "bank-redis" => bank(Between::Redis),
         "large-state" => Box::new(LargeState),
+        "mqtt" => Box::new(Mqtt { rate }),
         "orders-postgres" | "orders-mysql" => Box::new(Orders { rate }),
+        "push" => Box::new(Push { rate }),
         "search" => Box::new(Search { rate }),
         name if name.starts_with("bank-") && has_tables => bank(Between::Tables),
         name if name.starts_with("scan-") && has_tables => Box::new(Scan::new(rate)),

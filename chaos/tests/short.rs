@@ -81,6 +81,21 @@ fn records_of_kinesis_count_once_in_dynamodb() {
 }
 
 #[test]
+#[ignore = "make test-long"]
+fn acknowledged_messages_of_mqtt_arrive() {
+    let (output, _) = run(&["scenarios/nightly/mqtt", "--for", "60 s", "--lease", "10 s"]);
+    assert!(output.status.success(), "the verdict is wrong");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn acknowledged_pushes_arrive_once() {
+    let (output, report) = run(&["scenarios/nightly/push", "--for", "60 s", "--lease", "10 s"]);
+    assert!(output.status.success(), "the verdict is wrong");
+    assert!(report["scenarios"][0]["records"]["found"].as_u64() > Some(0));
+}
+
+#[test]
 fn planted_mistake_is_a_wrong_verdict() {
     let mistake = ["--plant", weir_core::planted::KEYED_STATE_NOT_RESTORED];
     let faults = ["--faults", "kill-all-workers", "--for", "20 s", "--coordinators", "1"];
