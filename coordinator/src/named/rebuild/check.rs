@@ -135,8 +135,8 @@ fn check_slots(
 async fn check_positions(design: &Design, findings: &mut Findings, context: &CoordinatorContext) {
     let Some(cut) = &design.cut else { return };
     for operator in design.job.graph.operators.iter().filter(|operator| operator.inputs.is_empty()) {
-        if operator.kind == weir_graph::push::PUSH_SOURCE {
-            let reason = "the rows that were pushed since the cut would be lost: roll back without --rewind";
+        if [weir_graph::push::PUSH_SOURCE, "mqtt_source"].contains(&operator.kind.as_str()) {
+            let reason = "the rows that it has taken since the cut would be lost: roll back without --rewind";
             findings.problems.push(about(&operator.uid, reason.to_owned()));
         }
         let Some(source) = Replayed::new(operator, &design.build, &context.registry) else { continue };

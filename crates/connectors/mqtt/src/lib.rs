@@ -12,11 +12,6 @@ mod settings;
 mod source;
 mod wire;
 
-#[cfg(test)]
-mod rules_tests;
-#[cfg(test)]
-mod tests;
-
 pub use source::MqttSource;
 
 /// Error code of settings, rights or a broker with which the source cannot work.
@@ -31,3 +26,8 @@ const TAKEN_OVER: &str = "mqtt-session-taken";
 const WINDOW_FULL: &str = "mqtt-window-full";
 /// Error code of a message that reaches no decoder.
 const BAD_RECORD: &str = "bad-record-mqtt";
+
+#[cfg(test)]
+mod rules_tests;
+#[cfg(test)]
+mod tests;
