@@ -1,6 +1,6 @@
 //! The events that the history keeps of each partition, as the columns of keyed state (pure).
 //!
-//! The table has no deletions: a partition stays until its newest event has expired, and so have its older
+//! The table has no deletions: a partition stays until its greatest time has expired, and so have its older
 //! rows by then. Of two rows of a partition the one with the greater version counts.
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::window::Window;
 
 /// The columns of the table after the key.
 const VERSION: usize = 0;
-const NEWEST: usize = 1;
+const GREATEST_TIME: usize = 1;
 const TIMES: usize = 2;
 const ROWS: usize = 3;
 
@@ -55,6 +55,8 @@ pub(super) struct Events {
     start: usize,
     count: usize,
     newest: i64,
+    /// The greatest time that one has had. It never goes back, so the rows of the table expire in order.
+    greatest_time: Option<i64>,
 }
 
 impl Events {
@@ -91,6 +93,14 @@ impl Events {
         self.bytes.extend_from_slice(row);
         self.count += 1;
         self.newest = time;
+        self.greatest_time = self.greatest_time.max(Some(time));
+    }
+
+    /// Those after this time get this time.
+    pub(super) fn date_back(&mut self, latest: i64) {
+        let mut dated = Events { greatest_time: self.greatest_time, ..Events::default() };
+        self.iter().for_each(|(time, row)| dated.push(time.min(latest), row));
+        *self = dated;
     }
 
     /// Drops those before this time.
@@ -143,9 +153,9 @@ impl Partitions {
         }
     }
 
-    /// The watermark from which no window has an event of the partition; `None` if it has no events.
+    /// The watermark from which no row of the partition matters; `None` if it has no events.
     pub(super) fn expiry(&self, id: u32) -> Option<i64> {
-        Some(self.by_id.get(id as usize)?.events.newest()?.saturating_add(self.length_us))
+        Some(self.by_id.get(id as usize)?.events.greatest_time?.saturating_add(self.length_us))
     }
 
     /// A partition has got events.
@@ -211,8 +221,8 @@ impl KeyedColumns for Partitions {
     fn copy(&self, ids: &[u32]) -> weir_state::Result<CopiedColumns> {
         let partitions = || ids.iter().map(|id| &self.by_id[*id as usize]);
         let versions = Int64Array::from_iter_values(partitions().map(|partition| partition.version));
-        let newest = partitions().map(|partition| partition.events.newest);
-        let newest = TimestampMicrosecondArray::from_iter_values(newest).with_data_type(event_time_type());
+        let touched = partitions().map(|partition| partition.events.greatest_time.unwrap_or_default());
+        let touched = TimestampMicrosecondArray::from_iter_values(touched).with_data_type(event_time_type());
         let offsets = OffsetBuffer::<i32>::from_lengths(partitions().map(|partition| partition.events.count));
         let mut times = Vec::new();
         let mut rows = ByteSlices::with_capacity(ids.iter().map(|id| self.bytes_of(*id)).sum());
@@ -229,7 +239,7 @@ impl KeyedColumns for Partitions {
                 Ok(Arc::new(ListArray::try_new(item, offsets.clone(), values, None)?))
             };
             let times = list(Arc::new(Int64Array::from(times)))?;
-            Ok(vec![Arc::new(versions) as ArrayRef, Arc::new(newest), times, list(Arc::new(rows))?])
+            Ok(vec![Arc::new(versions) as ArrayRef, Arc::new(touched), times, list(Arc::new(rows))?])
         }))
     }
 
@@ -248,7 +258,7 @@ impl KeyedColumns for Partitions {
             if self.is_expired(columns, row) || version <= self.by_id[*id as usize].version {
                 continue;
             }
-            let mut events = Events::default();
+            let mut events = Events { greatest_time: Some(greatest_time(columns, row)), ..Events::default() };
             let times = times.value(row);
             for (at, time) in
                 (offsets[row] as usize - first..).zip(times.as_primitive::<Int64Type>().values())
@@ -285,7 +295,10 @@ impl KeyedColumns for Partitions {
     }
 
     fn is_expired(&self, columns: &[ArrayRef], row: usize) -> bool {
-        let newest = columns[NEWEST].as_primitive::<TimestampMicrosecondType>().value(row);
-        newest.saturating_add(self.length_us) <= self.watermark
+        greatest_time(columns, row).saturating_add(self.length_us) <= self.watermark
     }
+}
+
+fn greatest_time(columns: &[ArrayRef], row: usize) -> i64 {
+    columns[GREATEST_TIME].as_primitive::<TimestampMicrosecondType>().value(row)
 }

@@ -17,7 +17,7 @@ use weir_state::row_codec::RowCodec;
 use weir_state::{ByteSlices, FrozenTable, KeyIds, KeyedMemory, KeyedState, StateTable};
 
 use super::aggregate::{Aggregate, Computed};
-use super::events::{Format, Partitions};
+use super::events::{Format, Partition, Partitions};
 use super::window::Window;
 use super::{EVENTS, EVENTS_FORGOTTEN};
 use crate::forgotten::Forgotten;
@@ -108,22 +108,25 @@ impl History {
         touched.dedup();
         build_windows(partitions, &touched, &aggregates, &self.format)?;
         let rows = self.format.codec.encode_all(&kept)?;
-        let mut counted_times = Vec::with_capacity(times.len());
-        for ((id, time), row) in keys.ids().iter().zip(times.values()).zip(&rows) {
-            counted_times.push(keep(partitions, *id, *time, row.data())?);
+        let inputs = aggregates.iter().map(|aggregate| aggregate.inputs(&kept));
+        let inputs = inputs.collect::<Result<Vec<_>>>()?;
+        let mut results = Vec::from_iter(aggregates.iter().map(|aggregate| aggregate.results()));
+        for (row, (id, time)) in keys.ids().iter().zip(times.values()).enumerate() {
+            if correct_future(partitions, *id, *time) {
+                build_windows(partitions, &[*id], &aggregates, &self.format)?;
+            }
+            let time = keep(partitions, *id, *time, rows.row(row).data())?;
+            for (at, window) in partitions.by_id[*id as usize].windows.iter_mut().enumerate() {
+                let key = inputs[at].key(row);
+                window.evict(time.saturating_sub(aggregates[at].bound.window_us));
+                if let Some(value) = inputs[at].value(row) {
+                    window.add(time, key, value);
+                }
+                results[at].push(window.group(key));
+            }
         }
         let mut aggregated = Aggregated::default();
-        for (at, aggregate) in aggregates.into_iter().enumerate() {
-            let inputs = aggregate.inputs(&kept)?;
-            let mut results = aggregate.results();
-            for (row, (id, time)) in keys.ids().iter().zip(&counted_times).enumerate() {
-                let window = &mut partitions.by_id[*id as usize].windows[at];
-                window.evict(time.saturating_sub(aggregate.bound.window_us));
-                if let Some(value) = inputs.value(row) {
-                    window.add(*time, inputs.key(row), value);
-                }
-                results.push(window.group(inputs.key(row)));
-            }
+        for (aggregate, results) in aggregates.into_iter().zip(results) {
             aggregated.0.insert(identity(aggregate), results.finish()?);
         }
         for id in touched {
@@ -196,12 +199,35 @@ impl History {
     }
 }
 
-/// Adds an event to its partition, and returns the time at which it counts. That never goes back within a
-/// partition, and is after the watermark, so it does not matter when partitions are forgotten.
+/// Dates back the events of a partition that are more than the history ahead of its next event, at `time`.
+/// They would stop its time. Returns whether there were any; its windows are then gone.
+fn correct_future(partitions: &mut Partitions, id: u32, time: i64) -> bool {
+    // Only the watermark tells whether they are in the future, or this one is in the past.
+    let is_on_time = i64::MIN < partitions.watermark && partitions.watermark < time;
+    let limit = time.saturating_add(partitions.length_us);
+    let Partition { events, windows, .. } = &mut partitions.by_id[id as usize];
+    if !is_on_time || events.newest().is_none_or(|newest| newest <= limit) {
+        return false;
+    }
+    let credible = events.iter().map(|(kept, _)| kept).take_while(|kept| *kept <= limit);
+    let present = credible.fold(time, i64::max);
+    events.date_back(present);
+    windows.clear();
+    true
+}
+
+/// Adds an event to its partition, and returns the time at which it counts. That is not before the others,
+/// and is after the watermark, so it does not matter when partitions are forgotten.
 fn keep(partitions: &mut Partitions, id: u32, time: i64, row: &[u8]) -> Result<i64> {
+    let (earliest, length_us) = (partitions.watermark + 1, partitions.length_us);
     let events = &mut partitions.by_id[id as usize].events;
-    let time = time.max(partitions.watermark + 1).max(events.newest().unwrap_or(i64::MIN));
-    events.evict(time.saturating_sub(partitions.length_us));
+    let time = time.max(earliest).max(events.newest().unwrap_or(i64::MIN));
+    // A leap may yet be taken back, so the events before it stay until the watermark has left them behind.
+    let span = events.iter().next().map(|(oldest, _)| oldest).zip(events.newest());
+    let has_leapt = span.is_some_and(|(oldest, newest)| {
+        time.saturating_sub(newest).max(newest.saturating_sub(oldest)) > length_us
+    });
+    events.evict(if has_leapt { earliest } else { time }.saturating_sub(length_us));
     if events.used_bytes() + row.len() > PARTITION_BYTES_MAX {
         let message = "the events of one partition in the history of rules take more than 1 GiB";
         return Err(OperatorError::user("frame-too-large", message));

@@ -160,6 +160,38 @@ fn history_expires_and_outlasts_a_drain_and_changes_of_the_job() {
     assert_eq!(feed(&mut again, PAYMENTS, "b x 1 13"), ["1"]);
 }
 
+#[test]
+fn event_from_the_future_neither_empties_nor_stops_the_windows_of_later_events() {
+    let text = keeping(&[showing("a", "sum(v)", "", 5)]);
+    let mut subtask = subtask_of(PAYMENTS, &text);
+    subtask.run("wm 1");
+    let rows = "a x 1 2 | a x 10 9000 | a x 100 9001 | a x 1000 3 | a x 10000 8 | a x 100000 9";
+    assert_eq!(feed(&mut subtask, PAYMENTS, rows), ["1", "10", "110", "1111", "11110", "110000"]);
+    // An event from the past does not make the others look like the future.
+    let rows = "b x 1 50 | b x 10 0 | b x 100 51";
+    assert_eq!(feed(&mut subtask, PAYMENTS, rows), ["1", "11", "111"]);
+}
+
+#[test]
+fn row_with_an_event_from_the_future_does_not_outlast_its_correction() {
+    let mut subtask = subtask_of(PAYMENTS, &keeping(&[showing("a", "sum(v)", "", 5)]));
+    for script in ["wm 1\nrows a x 1 9000", "rows a x 10 2", "wm 30"] {
+        subtask.run(script);
+        subtask.operator().spill().expect("the store is there");
+    }
+    assert_eq!(feed(&mut subtask, PAYMENTS, "a x 100 31"), ["100"]);
+}
+
+#[test]
+fn new_version_with_a_longer_window_does_not_use_the_windows_of_the_old_one() {
+    let text = format!("{{{KEPT}, switch: on_arrival}}");
+    let (mut check, mut subtask) = (payments_check(&text), subtask_of(PAYMENTS, &text));
+    offer(&mut check, &[showing("a", "count(*)", "", 1)], &mut [&mut subtask]);
+    assert_eq!(feed(&mut subtask, PAYMENTS, "a x 1 1 | a x 1 3 | a x 1 5 | a x 1 7"), ["1"; 4]);
+    offer(&mut check, &[showing("a, version: 2", "count(*)", "", 10)], &mut [&mut subtask]);
+    assert_eq!(feed(&mut subtask, PAYMENTS, "a x 1 9"), ["5"]);
+}
+
 /// Looking at the whole history for each of these batches would take minutes.
 #[test]
 fn event_of_a_hot_key_does_not_cost_more_for_its_history() {
@@ -213,15 +245,20 @@ fn rows_of(payments: &[Payment]) -> String {
     payments.iter().map(row).collect::<Vec<_>>().join(" | ")
 }
 
-/// Batches of payments, somewhat out of order and now and then after a pause, each with a watermark.
+/// A time that no watermark of [`batches`] comes near.
+const FUTURE: i64 = 1000;
+
+/// Batches of payments, each with a watermark. They are somewhat out of order, and now and then come after a
+/// pause or from the future.
 fn batches(count_max: usize) -> impl Strategy<Value = Vec<(Vec<Payment>, i64)>> {
-    let payment = (0usize..3, 0usize..2, prop::option::weighted(0.8, -2i64..6), 0i64..4);
+    let time = prop_oneof![12 => 0i64..4, 1 => Just(FUTURE)];
+    let payment = (0usize..3, 0usize..2, prop::option::weighted(0.8, -2i64..6), time);
     let step = prop_oneof![6 => 0i64..4, 1 => 8i64..14];
     let batches = prop::collection::vec((prop::collection::vec(payment, 1..7), step), 1..count_max);
     batches.prop_map(|batches| {
         let mut start = 0;
         let timed = |(mut payments, step): (Vec<Payment>, i64)| {
-            payments.iter_mut().for_each(|payment| payment.3 += start);
+            payments.iter_mut().for_each(|payment| payment.3 = FUTURE.min(payment.3 + start));
             start += step;
             (payments, start)
         };
@@ -256,6 +293,12 @@ proptest! {
             let found: Vec<String> = found.collect();
             prop_assert_eq!(found.len(), payments.len());
             for ((payer, payee, value, time), line) in payments.into_iter().zip(found) {
+                if watermark > i64::MIN && time < FUTURE {
+                    let own = counted.iter_mut().filter(|other| other.0 == payer).map(|other| &mut other.3);
+                    let (future, past): (Vec<_>, Vec<_>) = own.partition(|counted| **counted == FUTURE);
+                    let present = past.into_iter().fold(time, |present, counted| present.max(*counted));
+                    future.into_iter().for_each(|counted| *counted = present);
+                }
                 let newest = counted.iter().filter(|other| other.0 == payer).map(|other| other.3).max();
                 // Times are whole seconds, and each watermark is a microsecond before one.
                 counted.push((payer, payee, value, time.max(watermark).max(newest.unwrap_or(time))));
