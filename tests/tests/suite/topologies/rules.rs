@@ -171,6 +171,13 @@ fn backtest_gives_precision_and_recall_of_a_rule_with_its_own_aggregate() {
     }
     assert!(fail(rules(&["backtest", &job, "--label", "kind"])).contains("an event has 'card' in 'kind'"));
 
+    let event = |label| format!(r#"{{"hour": 1, "payer": "a", "amount": 500, "isFraud": {label}}}"#);
+    let events = ["true", "1", "\"true\"", "false", "0", "null"].map(event).join("\n");
+    std::fs::write(format!("{at}/payments.jsonl"), events).expect("write a file");
+    let json = format!("rows={at}/payments.jsonl");
+    let tried = succeed(rules(&["backtest", &job, "--read", &json, "--label", "isFraud"]));
+    assert!(has_line(&tried, "large 1 active 3 2 0 1 60.0% 100.0%"), "{tried}");
+
     assert!(fail(rules(&["put", &job, &long])).contains("change the job to `history: 3 d`"));
     assert!(fail(rules(&["put", &job, &payee])).contains("it lacks 'payer'"));
     succeed(rules(&["put", &job, &pair]));
