@@ -276,6 +276,27 @@ fn job_that_fails_is_a_failed_test() {
 }
 
 #[test]
+fn job_that_loses_the_cents_does_not_pass() {
+    let job = "CREATE TABLE paid (amount DECIMAL(9, 2)) WITH ('connector' = 'datagen');
+               CREATE TABLE booked (amount DECIMAL(9, 0)) WITH ('connector' = 'blackhole');
+               INSERT INTO booked SELECT amount FROM paid;";
+    for (amount, status) in [("12.34", 2), ("'12.34'", 2), ("12.00", 0), ("'12.00'", 0)] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let steps = "[give: {paid: [{amount: 12.34}]}, expect: {booked: [{amount: AMOUNT}]}]";
+        let test =
+            format!("job: job.sql\ntests: [{{name: cents, steps: {steps}}}]").replace("AMOUNT", amount);
+        std::fs::write(directory.path().join("job.sql"), job).expect("write the job");
+        std::fs::write(directory.path().join("job.test.yaml"), test).expect("write the test");
+        let printed = weir_test(directory.path(), &[], status);
+        assert_eq!(
+            printed.contains("has 0 digits after the point, and 12.34 more"),
+            status == 2,
+            "{printed}"
+        );
+    }
+}
+
+#[test]
 fn mistakes_in_a_test_name_their_place() {
     for (step, message) in [
         ("give: {order: []}", "step 2: the job reads no source or table 'order'; did you mean 'orders'?"),

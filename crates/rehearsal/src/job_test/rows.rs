@@ -179,28 +179,40 @@ fn readable(value: Json, field: &Field) -> anyhow::Result<Json> {
         }
         _ => {}
     }
-    ensure!(is_exact(&value, field.data_type()), "column '{name}': put a DECIMAL of this length in quotes");
+    check_decimals(&value, field.data_type()).with_context(|| format!("column '{name}'"))?;
     Ok(value)
 }
 
-/// Whether no decimal can have lost digits on its way through a floating-point number.
-fn is_exact(value: &Json, data_type: &DataType) -> bool {
+/// Refuses a decimal that may have lost digits as a floating-point number, or that its column would round.
+/// A job that loses the cents would else give the expected 12.34 with a 12.
+fn check_decimals(value: &Json, data_type: &DataType) -> anyhow::Result<()> {
     match (value, data_type, map_value(data_type)) {
-        (Json::Number(number), DataType::Decimal128(..), _) if number.is_f64() => {
+        (Json::Number(number), DataType::Decimal128(_, scale), _) if number.is_f64() => {
             let text = number.as_f64().unwrap_or_default().to_string();
-            text.trim_start_matches(['-', '0', '.']).replace('.', "").len() <= EXACT_DIGITS_MAX
+            let digit_count = text.trim_start_matches(['-', '0', '.']).replace('.', "").len();
+            ensure!(digit_count <= EXACT_DIGITS_MAX, "put a DECIMAL of this length in quotes");
+            check_scale(&text, *scale)
         }
+        (Json::String(text), DataType::Decimal128(_, scale), _) => check_scale(text, *scale),
         (Json::Object(entries), _, Some(value_type)) => {
-            entries.values().all(|entry| is_exact(entry, value_type))
+            entries.values().try_for_each(|entry| check_decimals(entry, value_type))
         }
         (Json::Array(items), DataType::List(field), _) => {
-            items.iter().all(|item| is_exact(item, field.data_type()))
+            items.iter().try_for_each(|item| check_decimals(item, field.data_type()))
         }
-        (Json::Object(row), DataType::Struct(fields), _) => fields
-            .iter()
-            .all(|field| row.get(field.name()).is_none_or(|inner| is_exact(inner, field.data_type()))),
-        _ => true,
+        (Json::Object(row), DataType::Struct(fields), _) => fields.iter().try_for_each(|field| {
+            row.get(field.name()).map_or(Ok(()), |inner| check_decimals(inner, field.data_type()))
+        }),
+        _ => Ok(()),
     }
+}
+
+fn check_scale(number: &str, scale: i8) -> anyhow::Result<()> {
+    let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let fraction = digits.split_once('.').map_or("", |(_, fraction)| fraction.trim_end_matches('0'));
+    let places = fraction.len() as i64 - i64::from(exponent.parse::<i32>().unwrap_or_default());
+    ensure!(places <= i64::from(scale), "its DECIMAL has {scale} digits after the point, and {number} more");
+    Ok(())
 }
 
 fn decode_json(schema: &SchemaRef, checked: &[(usize, Row)], rows: &Rows) -> anyhow::Result<RecordBatch> {
