@@ -93,6 +93,19 @@ mod tests {
         assert_eq!(chosen, [Chosen::Yes, Chosen::No, Chosen::Yes]);
     }
 
+    #[test]
+    fn equal_items_of_one_array_are_several_letters() {
+        for place in ["", "line 7: "] {
+            let item = |number: u32| Letter {
+                message: format!("{place}item {number}: byte 1: expected an object"),
+                ..letter(Some(7), "x")
+            };
+            let mut choice = Choice::new(&Filter::default(), Marks::default());
+            let chosen = [1, 2, 1].map(|number| choice.of(&item(number)));
+            assert_eq!(chosen, [Chosen::Yes, Chosen::Yes, Chosen::No], "{place}");
+        }
+    }
+
     fn line(job_id: Option<&str>, failed_at_us: i64) -> Letter {
         let source = Some("/data/positions.json".to_owned());
         let (job_id, failed_at_us) = (job_id.map(str::to_owned), Some(failed_at_us));

@@ -130,6 +130,12 @@ impl Letter {
         is_older.then(|| self.hashed(None))
     }
 
+    /// The number of an unreadable item in its JSON array, which the message has first, or after the line.
+    fn item_number(&self) -> Option<&str> {
+        let mut numbers = self.message.split(": ").take(2).filter_map(|part| part.strip_prefix("item "));
+        numbers.find(|number| !self.is_of_row() && number.parse::<u64>().is_ok())
+    }
+
     /// Hashes its content, and what else tells it apart.
     fn hashed(&self, more: Option<Option<&[u8]>>) -> LetterId {
         let mut hash = Xxh3::new();
@@ -144,7 +150,9 @@ impl Letter {
         add(self.position.map(i64::to_le_bytes).as_ref().map(<[u8; 8]>::as_slice));
         // One record may make several rows.
         let row = self.refused_row().map(|row| Some(row.as_bytes()));
-        more.into_iter().chain(row).for_each(add);
+        // One array may have equal items.
+        let item = self.item_number().map(|number| Some(number.as_bytes()));
+        more.into_iter().chain(row).chain(item).for_each(add);
         LetterId(hash.digest())
     }
 }
