@@ -14,7 +14,8 @@ fn settings_of(source: &PlannedOperator) -> Settings<'_> {
     Settings::new(source.uid.as_str(), &source.settings)
 }
 
-fn has_session(operator: &PlannedOperator) -> bool {
+/// Whether an operator is an `mqtt_source` with a persistent session.
+pub(super) fn has_session(operator: &PlannedOperator) -> bool {
     let is_temporary = || settings_of(operator).choice("session", &["temporary"]).is_some();
     operator.kind == "mqtt_source" && !is_paused(operator) && !is_temporary()
 }

@@ -34,7 +34,7 @@ use weir_proto::{convert, v1};
 pub(crate) use self::earlier_plan::{as_planned_earlier, for_older_processes, without_ignored_options};
 pub(crate) use self::moved::keep_old_uid;
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
-pub(crate) use self::repeats::{note_origin, repeated_output};
+pub(crate) use self::repeats::{note_origin, repeated_output, taken_sessions};
 pub(crate) use self::residency::plan_to_run;
 pub(crate) use self::rewind::{Occasion, Rewound};
 pub(crate) use self::single_reader::detached_snapshots;

@@ -10,7 +10,9 @@ use super::upgrade;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::CoordinatorContext;
 use crate::job::request_key::RequestKey;
-use crate::job::submit::{PreparedJob, RestorePoint, RestoreRequest, examine, prepare, repeated_output};
+use crate::job::submit::{
+    PreparedJob, RestorePoint, RestoreRequest, examine, prepare, repeated_output, taken_sessions,
+};
 use crate::job::table::NotAdmitted;
 use crate::meta::Origin;
 use crate::recovery::plan::UnclaimedState;
@@ -50,8 +52,11 @@ pub(super) async fn check(
     };
     let (graph, upgrade_risks) = upgrade::fitted(graph, context).await;
     let mut prepared = prepare(graph, request, context).await;
-    if let Ok((job, _)) = &prepared {
-        let problems = upgrade::problems(&job.graph, context).await;
+    if let Ok((job, found)) = &prepared {
+        let mut problems = upgrade::problems(&job.graph, context).await;
+        if let Some((origin, point)) = found {
+            problems.extend(taken_sessions(job, (origin, &point.manifest), None, context));
+        }
         if !problems.is_empty() {
             prepared = Err(problems);
         }

@@ -10,6 +10,7 @@ use weir_proto::v1::{CheckpointStatus, JobDetails, JobEvent, JobState, OperatorM
 use super::{PreparedJob, whole_job};
 use crate::job::counters::{RECORDS_IN, total};
 use crate::job::master::CoordinatorContext;
+use crate::job::mqtt_sessions::has_session;
 use crate::job::request_key::RequestKey;
 use crate::job::vitals::waits_for_checkpoints;
 use crate::meta::Origin;
@@ -59,6 +60,41 @@ pub(crate) fn repeated_output(
         Some(format!("job {id} {what}, so rows will repeat where both jobs write to the same place; {cure}"))
     });
     reason.map(|reason| whole_job("fromSavepoint", reason)).unwrap_or_default()
+}
+
+/// A problem for each MQTT session that `job` would restore while another job uses it. The two would take
+/// messages from each other. The named job `replaced` is stopped first, and does not count.
+pub(crate) fn taken_sessions(
+    job: &PreparedJob,
+    (origin, manifest): (&Origin, &Manifest),
+    replaced: Option<&str>,
+    context: &CoordinatorContext,
+) -> Vec<Problem> {
+    let operators = job.plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    let restored = operators.filter(|source| {
+        has_session(source)
+            && manifest.operators.iter().any(|saved| saved.uid == source.uid)
+            && !origin.discarded.contains(&source.uid.0)
+    });
+    let user_of = |uid: &str| {
+        let mut relatives =
+            lineage(origin, manifest, context).into_iter().filter_map(|id| context.table.details(id));
+        relatives.find_map(|JobDetails { summary, vertices, .. }| {
+            let has_source = vertices.iter().any(|vertex| vertex.name.split(" -> ").any(|name| name == uid));
+            summary
+                .filter(|other| has_source && other.ended_at_unix_ms == 0 && Some(&*other.name) != replaced)
+        })
+    };
+    let problems = restored.filter_map(|source| {
+        let reason = format!(
+            "job {} still uses the MQTT session in this state, and each job would miss the messages that the \
+             other reads: stop that job with a savepoint and start from there, or give this source another \
+             uid (in SQL, the table another name)",
+            user_of(source.uid.as_str())?.job_id
+        );
+        Some(Problem { operator: source.uid.0.clone(), field: "session".to_owned(), reason, nearest: None })
+    });
+    problems.collect()
 }
 
 /// The job that wrote the manifest, and those that went on from it or from a later one; oldest first.

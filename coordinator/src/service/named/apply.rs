@@ -13,7 +13,7 @@ use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
 use super::{NamedJobs, to_its_end};
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
 use crate::job::submit::{
-    as_planned_earlier, repeated_output, whole_job, with_functions, without_ignored_options,
+    as_planned_earlier, repeated_output, taken_sessions, whole_job, with_functions, without_ignored_options,
 };
 use crate::named::{
     Rejection, Succession, check_connectors, check_forgotten, effects_of_discard, effects_of_fresh,
@@ -421,6 +421,10 @@ impl NamedJobs {
         }
         if let Some((origin, point)) = succession.found.as_ref().filter(|_| !revision.restore_path.is_empty())
         {
+            let taken = taken_sessions(&succession.job, (origin, &point.manifest), Some(&book.name), context);
+            if !taken.is_empty() {
+                return Err(taken.into());
+            }
             risks.extend(repeated_output(&succession.job, (origin, &point.manifest), None, context));
         }
         if revision.is_fresh && book.last_started > 0 {
