@@ -2,10 +2,26 @@
 //!
 //! **Source**: MQTT 5.0, sections 4.7 and 4.8.2.
 
-/// The filter without the name of a shared subscription.
+use weir_core::Value;
+
+/// The filter without the name of a shared subscription. EMQX has `$queue/` for one without a name.
 fn unshared(filter: &str) -> &str {
     let shared = filter.strip_prefix("$share/").and_then(|rest| rest.split_once('/'));
-    shared.map_or(filter, |(_, filter)| filter)
+    shared.map(|(_, filter)| filter).or(filter.strip_prefix("$queue/")).unwrap_or(filter)
+}
+
+/// Whether a subscriber takes each of its messages away from the others of a group.
+pub fn is_shared(filter: &str) -> bool {
+    unshared(filter) != filter
+}
+
+/// The setting `topic` for a subscriber that joins no group, and gets copies of all messages.
+pub fn outside_groups(topics: &Value) -> Value {
+    match topics {
+        Value::List(filters) => Value::List(filters.iter().map(outside_groups).collect()),
+        Value::Text(filter) => unshared(filter).into(),
+        other => other.clone(),
+    }
 }
 
 pub fn is_valid(filter: &str) -> bool {
@@ -62,6 +78,7 @@ mod tests {
             ("#", "$SYS/load", false),
             ("$SYS/#", "$SYS/load", true),
             ("$share/group/a/+", "a/b", true),
+            ("$queue/a/+", "a/b", true),
         ] {
             assert_eq!([overlap(one, other), overlap(other, one)], [do_overlap; 2], "{one} {other}");
         }

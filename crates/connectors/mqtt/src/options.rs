@@ -10,6 +10,8 @@ use weir_connector_spec::{
 use weir_core::Value;
 use weir_formats::{options, table as formats};
 
+use crate::filter;
+
 const CONNECTION: &[Setting] = &[
     setting("url", Text, "The broker: `mqtt://HOST:1883`, or `mqtts://HOST:8883` for TLS.")
         .in_sql()
@@ -90,6 +92,14 @@ impl TableRules for MqttTables {
     }
 
     fn for_select(&self, settings: &mut BTreeMap<String, Value>) {
-        settings.insert("session".to_owned(), "temporary".into());
+        only_watch(settings);
+    }
+}
+
+/// Makes the settings those of a source that takes no message away from a job.
+pub(crate) fn only_watch(settings: &mut BTreeMap<String, Value>) {
+    settings.insert("session".to_owned(), "temporary".into());
+    if let Some(topics) = settings.get_mut("topic") {
+        *topics = filter::outside_groups(topics);
     }
 }

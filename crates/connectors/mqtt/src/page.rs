@@ -13,6 +13,17 @@ use weir_operator_api::{BadRecord, Result};
 use crate::BAD_RECORD;
 use crate::wire::{MESSAGE_BYTES_MAX, Message};
 
+/// The most bytes that the copies of a topic may have, one for each item of an array.
+const TOPIC_COPIES_BYTES_MAX: usize = 256 << 20;
+
+/// Whether a message is an array that exceeds that limit. Every object in it counts as an item.
+fn repeats_topic_too_often(message: &Message) -> bool {
+    let is_too_often = |count: usize| count.saturating_mul(message.topic.len()) > TOPIC_COPIES_BYTES_MAX;
+    is_too_often(message.payload.len())
+        && message.payload.trim_ascii_start().starts_with(b"[")
+        && is_too_often(message.payload.iter().filter(|byte| **byte == b'{').count())
+}
+
 /// What a row was made of.
 #[derive(Clone)]
 pub struct RowOrigin {
@@ -61,6 +72,10 @@ impl Page {
             return Ok(vec![BadRecord { original: None, ..self.refused(index, reason) }]);
         } else if place.is_empty() {
             return Ok(vec![self.refused(index, "the message is empty".to_owned())]);
+        } else if repeats_topic_too_often(&self.messages[index]) {
+            let reason =
+                format!("the array's objects times the topic's bytes exceed {TOPIC_COPIES_BYTES_MAX}");
+            return Ok(vec![self.refused(index, reason)]);
         }
         let (mut at, mut faults) = (DecodePosition { at: place.start, lines: 0 }, Vec::new());
         decoder.decode(&self.block[..place.end], &mut at, usize::MAX, &mut faults)?;

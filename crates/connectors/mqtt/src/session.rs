@@ -256,6 +256,9 @@ impl Subscriber {
     /// Subscribes and leaves. It acknowledges nothing, and a session that is refused does not stay.
     pub async fn subscribe(&self) -> Result<()> {
         let Connection { mut inbox, mut writer, .. } = self.connect().await?;
+        if self.topics.is_empty() {
+            return self.send(&mut writer, &wire::LEAVE).await;
+        }
         self.send(&mut writer, &self.subscription(ALL_TOPICS)?).await?;
         let granted = loop {
             match self.receive(&mut inbox).await? {

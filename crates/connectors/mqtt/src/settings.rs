@@ -45,6 +45,12 @@ impl SourceSettings {
         if client_id.as_ref().is_some_and(|id| !CLIENT_ID_BYTES.contains(&id.len()) || id.contains('\0')) {
             settings.problem("client_id", "expected a text of 1 to 1000 bytes");
         }
+        let is_temporary = own.get("session") == Some("temporary");
+        if !is_temporary && client_id.is_none() && topics.iter().any(|topic| filter::is_shared(topic)) {
+            let reason = "a shared subscription needs 'client_id': the session of an ended job stays in the \
+                          group, and its share of the messages is lost unless the next job takes it over";
+            settings.problem("topic", reason);
+        }
         let session_expiry_s = own.value::<std::time::Duration>("session_expiry").as_secs();
         if session_expiry_s == 0 {
             settings.problem("session_expiry", "expected at least 1 s");
@@ -54,12 +60,12 @@ impl SourceSettings {
         let format = ReadFormat::read(settings, &values, (&[], RecordPart::Value), MESSAGE_BYTES_MAX)?;
         Some(SourceSettings {
             schema: with_metadata(settings, &format, &format.rows(&values)),
-            is_temporary: own.get("session") == Some("temporary"),
             survives_lost_session: own.get("lost_session") == Some("continue"),
             session_expiry_s: session_expiry_s.try_into().unwrap_or(u32::MAX),
             broker: broker?,
             topics,
             client_id,
+            is_temporary,
             format,
             values,
         })

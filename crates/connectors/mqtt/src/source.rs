@@ -8,11 +8,12 @@ use weir_formats::messages::{REGISTRY, registries};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::places::{DataSet, Destination, Places};
 use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
+use weir_operator_api::rehearsal::{Reading, RehearsalInput};
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split};
 
 use crate::broker::Broker;
-use crate::options::SOURCE;
+use crate::filter;
+use crate::options::{SOURCE, only_watch};
 use crate::reader::SPLIT;
 use crate::saved::{self, Origin};
 use crate::session::{Subscriber, draw_client_id};
@@ -39,6 +40,13 @@ impl SourceSettings {
             topics: self.topics.clone(),
             removed_topics: Vec::new(),
         })
+    }
+
+    /// Tries the login and the topics. It joins no group, whose messages would end with its session.
+    async fn try_out(&self) -> Result<()> {
+        let mut subscriber = self.subscriber(None)?;
+        subscriber.topics.retain(|topic| !filter::is_shared(topic));
+        subscriber.subscribe().await
     }
 }
 
@@ -68,7 +76,11 @@ impl ConfiguredSource for SourceSettings {
         let schema_versions = self.format.schema_versions().await?;
         let is_drawn = !self.is_temporary && self.client_id.is_none();
         let drawn_id = is_drawn.then(|| draw_client_id(None)).transpose()?;
-        self.subscriber(drawn_id.clone())?.subscribe().await?;
+        if is_drawn {
+            self.subscriber(drawn_id.clone())?.subscribe().await?;
+        } else {
+            self.try_out().await?;
+        }
         let origin = Origin {
             client_id: drawn_id.or(self.client_id).filter(|_| !self.is_temporary),
             topics: if is_drawn { self.topics } else { Vec::new() },
@@ -78,7 +90,7 @@ impl ConfiguredSource for SourceSettings {
     }
 
     async fn check_input(self) -> Result<()> {
-        self.subscriber(None)?.subscribe().await
+        self.try_out().await
     }
 
     fn check_restore(self, descriptions: &[Value]) -> Result<()> {
@@ -106,7 +118,8 @@ impl ConfiguredSource for SourceSettings {
     }
 
     async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        let settings = changed(rehearsal.given, &[], [("session", "temporary".into())]);
+        let mut settings = rehearsal.given.clone();
+        only_watch(&mut settings);
         let note = Some("It gives the messages that are published while it is recorded.");
         Ok(RehearsalInput { note, ..rehearsal.input(settings, Reading::Open).await? })
     }
