@@ -76,6 +76,9 @@ impl Ledger {
 
     /// Notes a message whose rows the job has now. Returns `false` if the anchor should have come before it.
     pub fn take(&mut self, mark: Mark, is_redelivered: bool) -> bool {
+        if self.marks.len() == LISTED_MAX {
+            self.marks.pop_front();
+        }
         self.marks.push_back(mark);
         self.taken_count += 1;
         let Some(anchor) = self.anchor else { return true };
@@ -87,7 +90,13 @@ impl Ledger {
         is_redelivered
     }
 
-    pub fn unacknowledged_count(&self) -> u64 {
+    /// Whether no message may be taken, because a checkpoint could not list it. Mosquitto 2.0.11 exceeds the
+    /// window when it has a backlog.
+    pub fn is_full(&self) -> bool {
+        self.unacknowledged_count() >= WINDOW.into()
+    }
+
+    fn unacknowledged_count(&self) -> u64 {
         self.taken_count - self.acknowledged_count
     }
 

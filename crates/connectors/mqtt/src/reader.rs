@@ -16,7 +16,7 @@ use weir_operator_api::{
     Stall,
 };
 
-use crate::ledger::{Ledger, Mark, WINDOW};
+use crate::ledger::{Ledger, Mark};
 use crate::page::{Page, RowOrigin};
 use crate::saved::{self, Origin, Position};
 use crate::session::{Delivery, Outbox, READ_BYTES, Session, Subscriber};
@@ -167,6 +167,7 @@ impl Reader {
         while row_count < self.context.batch_rows.max(1)
             && bad.len() < BAD_TEXTS_MAX
             && !self.decoder.is_large()
+            && !self.ledger.is_full()
             && let Some(message) = self.page.messages.get(self.next)
         {
             let mark = Mark::of(message);
@@ -200,7 +201,7 @@ impl Reader {
         self.last_message_at = self.context.clock.monotonic();
         if self.settings.is_temporary {
             self.acknowledge(u64::MAX);
-        } else if self.ledger.unacknowledged_count() >= WINDOW.into() {
+        } else if self.ledger.is_full() {
             let text = "65,535 messages wait for a checkpoint, and the broker queues or drops further ones: \
                         shorten execution.checkpointing.interval";
             self.context.gauges.warn(WINDOW_FULL, text);
@@ -209,10 +210,10 @@ impl Reader {
     }
 
     fn acknowledge(&mut self, settled_count: u64) {
-        let was_full = self.ledger.unacknowledged_count() >= WINDOW.into();
+        let was_full = self.ledger.is_full();
         let (ids, acknowledged_count) = self.ledger.settle(settled_count);
         self.outbox.acknowledge(ids, acknowledged_count);
-        if was_full && self.ledger.unacknowledged_count() < WINDOW.into() {
+        if was_full && !self.ledger.is_full() {
             self.stall.set_backlogged([]);
         }
     }
@@ -223,7 +224,10 @@ impl SourceReader for Reader {
     async fn next(&mut self) -> Result<SourceEvent> {
         loop {
             if self.next < self.page.messages.len() {
-                if !self.is_prepared {
+                if self.ledger.is_full() {
+                    // The task calls again after it has told of a checkpoint.
+                    return std::future::pending().await;
+                } else if !self.is_prepared {
                     self.decoder.prepare(&self.page.block).await?;
                     self.is_prepared = true;
                 }

@@ -237,6 +237,32 @@ async fn odd_messages_are_skipped_read_or_dead_letters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_array_with_a_long_topic_is_a_dead_letter() {
+    let broker = MqttBroker::start();
+    let mut attempt = Attempt::submit(&settings(&broker, &[("metadata", "device")])).await;
+    let topic = format!("trucks/{}", "7".repeat(60_000));
+    let array = format!("[{}{{}}]", "{},".repeat(40_000));
+    broker.publish(&[(topic.as_str(), array.as_str()), ("trucks/1", r#"{"n":1}"#)]);
+    let refusal = "the array's objects times the topic's bytes exceed 268435456";
+    assert_eq!(attempt.read(2).await, [refusal, "1,trucks/1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_and_rehearsals_take_no_share_of_a_group() {
+    let (broker, uid) = (MqttBroker::start_with("log_type all"), "in".into());
+    let settings = settings(&broker, &[("client_id", "job"), ("topic", "$share/fleet/trucks/+")]);
+    MqttSource.check_input(&uid, &settings).await.unwrap();
+    let input = MqttSource.rehearsal_input(&uid, &settings, 1).await.unwrap();
+    let mut rehearsal = Attempt::restore(&input.settings, input.splits).await;
+    rehearsal.read(0).await;
+    assert!(!broker.log().contains("$share"), "{}", broker.log());
+    make_session(&settings).await;
+    let mut job = Attempt::submit(&settings).await;
+    publish(&broker, 0..6);
+    assert_eq!([job.read(6).await, rehearsal.read(6).await], [texts(0..6), texts(0..6)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn array_with_a_bad_item_loses_no_row_at_any_barrier() {
     let broker = MqttBroker::start();
     let settings = settings(&broker, &[("metadata", "device")]);
@@ -306,24 +332,26 @@ async fn backpressure_outlasts_the_keep_alive() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-long"]
-async fn full_window_is_reported_and_survives_a_stop() {
-    let broker = MqttBroker::start_with("max_queued_messages 100000");
+async fn backlog_is_read_by_windows_and_once_across_a_stop() {
+    const COUNT: u32 = 120_000;
+    let broker = MqttBroker::start_with("max_queued_messages 0");
     let settings = settings(&broker, &[]);
-    let mut attempt = Attempt::submit(&settings).await;
-    attempt.read(0).await;
-    publish(&broker, 0..70_000);
-    assert!(attempt.read(65_535).await == texts(0..65_535));
-    assert_eq!(attempt.warnings(), [WINDOW_FULL]);
-    let mut attempt = Attempt::restore(&settings, attempt.stop()).await;
-    let mut rows = Vec::new();
-    for _ in 0..100 {
-        rows.extend(attempt.read(0).await);
+    let splits = MqttSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    publish(&broker, 0..COUNT);
+    let mut attempt = Attempt::restore(&settings, splits).await;
+    let mut rows = attempt.read(65_535).await;
+    assert_eq!((rows.len(), attempt.warnings()), (65_535, vec![WINDOW_FULL]));
+    for round in 0..100 {
         attempt.checkpoint();
-        if rows.last().is_some_and(|last| last == "69999") {
+        rows.extend(attempt.read(0).await);
+        if rows.len() >= COUNT as usize {
             break;
+        } else if round == 0 {
+            attempt = Attempt::restore(&settings, attempt.stop()).await;
+            rows.extend(attempt.read(0).await);
         }
     }
-    assert!(rows == texts(65_535..70_000), "{} rows from {:?}", rows.len(), rows.first());
+    assert!(rows == texts(0..COUNT), "{} rows", rows.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -383,6 +411,7 @@ fn wrong_settings_are_named() {
         ("url", "mqtt://weir:secret@broker"),
         ("topic", "trucks/#/speed"),
         ("topic", "trucks/+;+/7"),
+        ("topic", "$share/fleet/trucks/+"),
         ("password", "secret"),
         ("certificate", "ca.pem"),
         ("client_id", ""),
