@@ -1,7 +1,7 @@
 //! What a workload is: a job that runs while faults come, and knows what must come out.
 
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -64,9 +64,18 @@ impl Site<'_> {
 
     /// As [`Site::submit`], with the text of a job file.
     pub fn submit_text(&self, job: &str) -> Result<String, String> {
+        self.submit(&self.job_file(job)?, &[])
+    }
+
+    /// As [`Site::submit_text`], for a named job. Returns when it has published its first checkpoint.
+    pub fn apply_text(&self, job: &str) -> Result<(), String> {
+        self.hand_in(&["apply"], &self.job_file(job)?, &[]).map(drop)
+    }
+
+    fn job_file(&self, job: &str) -> Result<PathBuf, String> {
         let file = self.directory.join("job.yaml");
         std::fs::write(&file, job).map_err(|error| format!("write the job: {error}"))?;
-        self.submit(&file, &[])
+        Ok(file)
     }
 
     /// Submits a job; its id. Tries again while nobody leads, or while a fault may keep the job's tables from
@@ -74,19 +83,30 @@ impl Site<'_> {
     ///
     /// **Errors**: the job is refused.
     pub fn submit(&self, file: &Path, definitions: &[(String, String)]) -> Result<String, String> {
+        let said = self.hand_in(&["run", "-d"], file, definitions)?;
+        Ok(said.trim().rsplit(' ').next().unwrap_or_default().to_owned())
+    }
+
+    /// Repeats a command that takes a job until it succeeds; what it prints.
+    fn hand_in(
+        &self,
+        verb: &[&str],
+        file: &Path,
+        definitions: &[(String, String)],
+    ) -> Result<String, String> {
         let (file, parallelism) = (file.display().to_string(), self.parallelism.to_string());
         let all: Vec<(&str, &str)> =
             self.settings.iter().chain(definitions).map(|(name, value)| (&**name, &**value)).collect();
         let begun = Instant::now();
         loop {
-            let command = self.user.command(&["run", "-d", &file, "-p", &parallelism]);
+            let command = self.user.command(&[verb, &[&file, "-p", &parallelism]].concat());
             let mut command = defining(command, &all);
             command.current_dir(std::env::current_dir().map_err(|error| error.to_string())?);
             let is_final = self.database.is_none() || !self.has_job.load(Relaxed);
             match output_of(command) {
                 Ok(said) => {
                     self.has_job.store(true, Relaxed);
-                    return Ok(said.trim().rsplit(' ').next().unwrap_or_default().to_owned());
+                    return Ok(said);
                 }
                 Err(why)
                     if (is_final && why.contains("was refused")) || begun.elapsed() > self.settles_within =>
