@@ -7,14 +7,14 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::{ConnectInfo, FromRequestParts, RawPathParams, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use schemars::JsonSchema;
 use schemars::r#gen::SchemaGenerator;
 use schemars::schema::Schema;
@@ -182,9 +182,10 @@ impl Route {
         let method: Method = method.parse().expect("the method of a route is one");
         let has_body = has_body(&method);
         let bytes_max = if needs.role == Role::Unspecified { PUBLIC_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
-        let handler = move |mut call: Call, body| {
+        let handler = move |mut call: Call, body: Body| {
             let served = async move {
-                call.body = read_body(&call, body, bytes_max).await?;
+                refuse_forms(&call)?;
+                call.body = read_body(&call, &mut body.into_data_stream(), bytes_max).await?;
                 let input = if has_body { call.json() } else { call.query() };
                 handle(call, input?).await.map(Answer::into_response)
             };
@@ -216,6 +217,10 @@ impl Route {
 
     async fn serve(&self, gateway: Arc<Gateway>, request: Request) -> Result<Response> {
         let (mut request, body) = request.into_parts();
+        // HTTP/2 has the name in the address instead.
+        if let Some(Ok(host)) = request.uri.authority().map(|authority| authority.as_str().parse()) {
+            request.headers.entry(header::HOST).or_insert(host);
+        }
         let from = request
             .extensions
             .get::<ConnectInfo<Origin>>()
@@ -261,13 +266,17 @@ pub(crate) fn has_body(method: &Method) -> bool {
     [Method::POST, Method::PUT].contains(method)
 }
 
-pub(crate) async fn read_body(call: &Call, body: Body, bytes_max: usize) -> Result<Bytes> {
-    // Only Flink's clients send such a body, and it has a jar or a graph of Java objects.
+/// Only Flink's clients send such a body, and it has a jar or a graph of Java objects.
+fn refuse_forms(call: &Call) -> Result<()> {
     if guard::text(&call.request.headers, header::CONTENT_TYPE)
         .is_some_and(|kind| kind.starts_with("multipart/"))
     {
         return Err(ApiError::bad_request(flink::NO_JAVA));
     }
+    Ok(())
+}
+
+pub(crate) async fn read_body(call: &Call, body: &mut BodyDataStream, bytes_max: usize) -> Result<Bytes> {
     let too_large =
         || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {bytes_max} bytes here"));
     let announced =
@@ -275,9 +284,19 @@ pub(crate) async fn read_body(call: &Call, body: Body, bytes_max: usize) -> Resu
     if announced > Some(bytes_max) {
         return Err(too_large());
     }
-    let read = call.gateway().within(BODY_TIMEOUT, axum::body::to_bytes(body, bytes_max)).await;
+    let reading = async {
+        let mut bytes = Vec::new();
+        while let Some(part) = body.next().await {
+            let part = part.map_err(|_| ApiError::bad_request("the body is cut short: send it again"))?;
+            if bytes.len() + part.len() > bytes_max {
+                return Err(too_large());
+            }
+            bytes.extend_from_slice(&part);
+        }
+        Ok(Bytes::from(bytes))
+    };
+    let read = call.gateway().within(BODY_TIMEOUT, reading).await;
     read.ok_or_else(|| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body has not come within 30 s"))?
-        .map_err(|_| too_large())
 }
 
 fn read_json<T: DeserializeOwned>(request: &Parts, body: &[u8]) -> Result<T> {

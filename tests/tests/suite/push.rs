@@ -20,7 +20,8 @@ const REPLY: &str = "payments?wait=reply&deadline_ms=60000";
 const SCRIPT: &str = "SET 'execution.checkpointing.interval' = '200 ms';
 CREATE TABLE payments (id STRING, amount DECIMAL(20, 2) NOT NULL, note STRING)
   WITH ('connector' = 'push', 'id' = 'id', 'id-ttl' = '10 min');
-CREATE TABLE decisions (payment STRING, doubled DECIMAL(22, 2)) WITH ('connector' = 'reply', 'id' = 'payment');
+CREATE TABLE decisions (payment STRING, doubled DECIMAL(22, 2))
+  WITH ('connector' = 'reply', 'id' = 'payment');
 CREATE TABLE ledger (id STRING) WITH ('connector' = 'blackhole');
 EXECUTE STATEMENT SET BEGIN
   INSERT INTO decisions SELECT id, amount * 2 FROM payments WHERE amount > 0;
@@ -80,6 +81,15 @@ impl Shop {
         let file = self.directory.path().join(file);
         std::fs::write(&file, text.replace("DIRECTORY", self.directory.path().to_str().unwrap())).unwrap();
         self.cluster.user().run(&[&["apply", "-f", file.to_str().unwrap(), "--name", "shop"], flags].concat())
+    }
+
+    /// The ids that `STORING` has written for a table, in ascending order.
+    fn stored(&self, table: &str) -> Vec<u64> {
+        let text = std::fs::read_to_string(self.directory.path().join(format!("{table}.jsonl"))).unwrap();
+        let mut ids =
+            Vec::from_iter(text.lines().map(|line| line[6..line.len() - 1].parse::<u64>().unwrap()));
+        ids.sort_unstable();
+        ids
     }
 
     fn replace_worker(&mut self) {
@@ -147,6 +157,11 @@ fn request_gets_its_reply_its_default_or_the_reason_for_its_refusal() {
     client.push("payments?default=allow", two).has(400, "wait=reply");
     client.push("payment", two).has(404, "it has [payments]");
     client.send("payments", weir_proto::PUSH_BYTES_MAX + 1, "").has(413, "at most");
+    // More than the buffers of a socket take, from a client that reads only when it has written all.
+    client.push("payments", &" ".repeat(16 << 20)).has(413, "at most");
+    client
+        .push("payments?wait=reply&deadline_ms=1&default=12345678901234567.89", unanswered)
+        .has(200, r#"{"reply":12345678901234567.89,"is_default":true"#);
 
     shop.cluster.user().run(&["suspend", "shop"]).unwrap();
     eventually("it takes no rows", || {
@@ -166,7 +181,7 @@ fn replies_outlive_an_upgrade_and_nothing_forgets_pushed_rows() {
     shop.client.push(REPLY, r#"{"id": "a", "amount": 1}"#).has(200, r#""doubled":2.00"#);
     shop.client.push(REPLY, r#"{"id": "b", "amount": 1}"#).has(200, r#""doubled":3.00"#);
     let refusal = shop.cluster.user().run(&["rollback", "--rewind", "shop"]).unwrap_err();
-    assert!(refusal.contains("pushed since the cut would be lost"), "{refusal}");
+    assert!(refusal.contains("taken since the cut would be lost"), "{refusal}");
 
     for (old, new, expected) in [
         ("id: id, schema", "schema", "no push source that has an 'id'"),
@@ -264,15 +279,63 @@ fn acknowledged_rows_outlive_a_killed_worker_and_count_once_with_ids() {
         pushers
             .map(|pushers| BTreeSet::from_iter(pushers.into_iter().flat_map(|pusher| pusher.join().unwrap())))
     });
-    let stored = |table: &str| {
-        let text = std::fs::read_to_string(shop.directory.path().join(format!("{table}.jsonl"))).unwrap();
-        let mut ids =
-            Vec::from_iter(text.lines().map(|line| line[6..line.len() - 1].parse::<u64>().unwrap()));
-        ids.sort_unstable();
-        ids
-    };
-    assert_eq!(BTreeSet::from_iter(stored("plain")), sent[0]);
-    assert_eq!(stored("with_ids"), Vec::from_iter(sent[1].iter().copied()));
+    assert_eq!(BTreeSet::from_iter(shop.stored("plain")), sent[0]);
+    assert_eq!(shop.stored("with_ids"), Vec::from_iter(sent[1].iter().copied()));
+}
+
+#[test]
+fn requests_without_ids_succeed_and_count_once_across_upgrades_and_rescales() {
+    let shop = Shop::new();
+    shop.apply("shop.yaml", STORING, &[]).unwrap();
+    let next_id = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
+    let client = &shop.client;
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                while !is_over.load(Relaxed) {
+                    let row = json!({"id": next_id.fetch_add(1, Relaxed)});
+                    client.push("plain", &row.to_string()).has(200, "row_count");
+                }
+            });
+        }
+        let upgrade = shop.apply("shop.yaml", &STORING.replace("200 ms", "300 ms"), &[]);
+        let rescale = shop.cluster.user().run(&["rescale", "shop", "-p", "2"]);
+        is_over.store(true, Relaxed);
+        upgrade.and(rescale).unwrap();
+    });
+    assert_eq!(shop.stored("plain"), Vec::from_iter(0..next_id.into_inner()));
+}
+
+#[test]
+fn reply_sink_answers_as_soon_as_an_upgrade_has_added_it() {
+    let shop = Shop::new();
+    shop.apply("shop.yaml", STORING, &[]).unwrap();
+    let ask = || shop.client.push("with_ids?wait=reply&deadline_ms=60000", r#"{"id": 1}"#);
+    ask().has(409, "no reply sink");
+    let replying = format!("{STORING}  - {{uid: replies, kind: reply_sink, input: with_ids, id: id}}");
+    shop.apply("shop.yaml", &replying, &[]).unwrap();
+    ask().has(200, r#""reply":{"id":1}"#);
+}
+
+#[test]
+fn body_that_is_cut_short_adds_no_rows_and_http_2_is_served() {
+    let shop = Shop::new();
+    shop.apply("shop.yaml", STORING, &[]).unwrap();
+    let path = "/api/named-jobs/shop/tables/plain";
+    let mut stream = TcpStream::connect(&shop.client.address).unwrap();
+    write!(stream, "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 18\r\n\r\n{{\"id\":1}}\n")
+        .unwrap();
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("cut short"), "{answer}");
+
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "--http2-prior-knowledge", "-d", r#"{"id":2}"#]);
+    curl.arg(format!("http://{}{path}", shop.client.address));
+    assert_eq!(succeed(curl), r#"{"row_count":1}"#);
+    assert_eq!(shop.stored("plain"), [2]);
 }
 
 #[test]

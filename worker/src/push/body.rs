@@ -15,7 +15,8 @@ pub(super) const ROWS_MAX: usize = 10_000;
 ///
 /// **Errors**: the refusal, with the first bad row.
 pub(super) fn decode(settings: &mut PushSettings, body: &[u8]) -> Result<RecordBatch, Status> {
-    let body = body.trim_ascii();
+    // Windows tools begin UTF-8 with a byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
     // Lines need no copy. If they fail, they may be one object that is spread over several.
     let as_lines = if body.starts_with(b"{") { decode_lines(settings, body)?.ok() } else { None };
     let rows = match as_lines {

@@ -1,7 +1,10 @@
 //! The push source. Requests wait in a bounded queue, and the task decodes them on its job's threads.
 //!
-//! Its position counts the requests whose rows it has returned. It replays nothing: a client whose rows no
+//! Its position counts the requests that wait for a checkpoint. It replays nothing: a client whose rows no
 //! checkpoint holds gets no success, and sends them again.
+//!
+//! A source that stops at a checkpoint, as for an upgrade, never hears that it is complete. So the position
+//! also names the requests that wait. Their gateways send them to the next reader, which knows them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,6 +38,10 @@ const QUEUED_BYTES_MAX: usize = 16 << 20;
 const SPLIT: SplitIndex = SplitIndex(0);
 /// The setting by which the worker tells a reader its job.
 const JOB: &str = "$job";
+/// The field of a position with the count of requests.
+const TAKEN: &str = "taken";
+/// The field of a position with the row count of each request that waits, by its id.
+const WAITING: &str = "waiting";
 
 type Answer = oneshot::Sender<Result<v1::PushResponse, Status>>;
 
@@ -52,6 +59,7 @@ struct Queue {
 }
 
 struct Queued {
+    request_id: String,
     body: Bytes,
     wants_reply: bool,
     answer: Answer,
@@ -73,19 +81,19 @@ pub(crate) fn with_job(
 impl PushSource {
     /// See `weir.v1.PushService.Push`.
     pub(super) async fn push(&self, request: v1::PushRequest) -> Result<v1::PushResponse, Status> {
-        let v1::PushRequest { job_id, source, body, wants_reply } = request;
+        let v1::PushRequest { job_id, source, body, wants_reply, request_id } = request;
         let absent = || Status::not_found("the job's source does not run; no row was taken");
         let full = || Status::resource_exhausted("the job is behind; no row was taken: try again later");
         let queue = self.queues.lock().get(&(job_id, source)).cloned();
         let queue = queue.filter(|queue| !queue.requests.is_closed()).ok_or_else(absent)?;
         let room = queue.room.try_acquire_many_owned(body.len() as u32).map_err(|_| full())?;
         let (answer, answered) = oneshot::channel();
-        match queue.requests.try_send(Queued { body, wants_reply, answer, _room: room }) {
+        match queue.requests.try_send(Queued { request_id, body, wants_reply, answer, _room: room }) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => return Err(full()),
             Err(TrySendError::Closed(_)) => return Err(absent()),
         }
-        answered.await.map_err(|_| Status::unavailable("the job's source has stopped"))?
+        answered.await.map_err(|_| Status::aborted("the job's source has stopped"))?
     }
 }
 
@@ -142,6 +150,8 @@ impl SourceFactory for PushSource {
         let job = context.settings.get(JOB).and_then(Value::as_text).unwrap_or_default();
         let (sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         let queue = Queue { requests: sender, room: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)) };
+        let position = context.splits.first().and_then(|split| split.position.as_ref());
+        let restored = field(position, WAITING).and_then(Value::as_map).cloned().unwrap_or_default();
         let mut queues = self.queues.lock();
         queues.retain(|_, queue| !queue.requests.is_closed());
         queues.insert((job.to_owned(), context.uid.0), queue);
@@ -150,10 +160,16 @@ impl SourceFactory for PushSource {
             requests,
             taken_count: 0,
             unconfirmed: VecDeque::new(),
+            restored,
+            has_confirmed: false,
             batch_rows: context.batch_rows,
             clock: context.clock,
         }))
     }
+}
+
+fn field<'a>(position: Option<&'a Value>, name: &str) -> Option<&'a Value> {
+    position?.as_map()?.get(name)
 }
 
 struct PushReader {
@@ -163,12 +179,17 @@ struct PushReader {
     taken_count: i64,
     /// Oldest first.
     unconfirmed: VecDeque<Unconfirmed>,
+    /// The requests that waited at the restored checkpoint, which has their rows.
+    restored: BTreeMap<String, Value>,
+    /// Until then, its positions pass `restored` on: gateways may not have found this reader yet.
+    has_confirmed: bool,
     batch_rows: usize,
     clock: Arc<dyn Clock>,
 }
 
 /// A request that waits for a checkpoint.
 struct Unconfirmed {
+    request_id: String,
     /// The first position that covers it.
     position: i64,
     row_count: u64,
@@ -176,10 +197,14 @@ struct Unconfirmed {
 }
 
 impl PushReader {
-    /// The rows of a request, which the caller must return. `None` if it is refused or has none.
+    /// The rows of a request, which the caller must return. `None` if it is refused or adds none.
     ///
     /// A client that has gone may have acted on its default, so its row counts too.
     fn take(&mut self, request: Queued) -> Option<RecordBatch> {
+        if let Some(Value::Integer(row_count)) = self.restored.remove(&request.request_id) {
+            self.await_checkpoint(request, row_count as u64);
+            return None;
+        }
         let decoded = body::decode(&mut self.settings, &request.body).and_then(|rows| {
             let id = request.wants_reply.then(|| self.only_id(&rows)).transpose()?;
             Ok((rows, id))
@@ -191,15 +216,19 @@ impl PushReader {
                 return None;
             }
         };
-        self.taken_count += 1;
         let row_count = rows.num_rows() as u64;
         if id.is_some() || row_count == 0 {
             request.answer.send(Ok(v1::PushResponse { row_count, id: id.unwrap_or_default() })).ok();
         } else {
-            let position = self.taken_count;
-            self.unconfirmed.push_back(Unconfirmed { position, row_count, answer: request.answer });
+            self.await_checkpoint(request, row_count);
         }
         (row_count > 0).then_some(rows)
+    }
+
+    fn await_checkpoint(&mut self, request: Queued, row_count: u64) {
+        let Queued { request_id, answer, .. } = request;
+        self.taken_count += 1;
+        self.unconfirmed.push_back(Unconfirmed { request_id, position: self.taken_count, row_count, answer });
     }
 
     fn only_id(&self, rows: &RecordBatch) -> Result<String, Status> {
@@ -241,7 +270,12 @@ impl SourceReader for PushReader {
     }
 
     fn positions(&self) -> Result<Vec<SplitPosition>> {
-        let position = Some(Value::Integer(self.taken_count));
+        let mut waiting = if self.has_confirmed { BTreeMap::new() } else { self.restored.clone() };
+        for request in self.unconfirmed.iter().filter(|request| !request.request_id.is_empty()) {
+            waiting.insert(request.request_id.clone(), Value::Integer(request.row_count as i64));
+        }
+        let position =
+            Some(Value::from([(TAKEN, Value::Integer(self.taken_count)), (WAITING, Value::Map(waiting))]));
         Ok(vec![SplitPosition { split: SPLIT, position, is_finished: false }])
     }
 
@@ -250,9 +284,9 @@ impl SourceReader for PushReader {
     }
 
     fn checkpoint_completed(&mut self, _checkpoint: CheckpointId, positions: &[SplitPosition]) {
-        let Some(SplitPosition { position: Some(Value::Integer(covered)), .. }) = positions.first() else {
-            return;
-        };
+        let position = positions.first().and_then(|split| split.position.as_ref());
+        let Some(Value::Integer(covered)) = field(position, TAKEN) else { return };
+        self.has_confirmed = true;
         while let Some(request) = self.unconfirmed.pop_front_if(|request| request.position <= *covered) {
             request
                 .answer

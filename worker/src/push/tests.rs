@@ -35,6 +35,7 @@ fn object_array_and_lines_give_the_same_rows() {
     for text in [
         format!("{first}\r\n\r\n{second}\r\n"),
         format!("[{first},{second}]"),
+        format!("\u{feff}[{first},{second}]"),
         format!(" [\n{first} ,\n{spread}\n]\n"),
         format!("{first}\n{spread}"),
     ] {
@@ -76,7 +77,8 @@ type Pushing = BoxFuture<'static, Result<v1::PushResponse, Status>>;
 
 fn request(source: &PushSource, body: &str, wants_reply: bool) -> Pushing {
     let (job_id, body) = (JobId(1).to_string(), body.to_owned().into());
-    let request = v1::PushRequest { job_id, source: "source".to_owned(), body, wants_reply };
+    let request =
+        v1::PushRequest { job_id, source: "source".to_owned(), body, wants_reply, ..Default::default() };
     let source = source.clone();
     async move { source.push(request).await }.boxed()
 }
@@ -118,7 +120,7 @@ async fn request_succeeds_only_with_a_checkpoint_that_holds_it() {
     assert_eq!(answer(&mut first), Some(Ok(v1::PushResponse { row_count: 2, id: String::new() })));
     assert_eq!(answer(&mut second), None);
     drop(reader);
-    assert_eq!(answer(&mut second), Some(Err(Code::Unavailable)));
+    assert_eq!(answer(&mut second), Some(Err(Code::Aborted)));
     assert_eq!(answer(&mut request(&source, "[]", false)), Some(Err(Code::NotFound)));
 }
 

@@ -1,16 +1,19 @@
 //! The route that pushes rows into a named job, and waits for their checkpoint or for the job's reply.
 //!
-//! A request is sent to a worker again only where that cannot double a row: when nothing was taken, or when
-//! it waits for a reply, because its row has an id then.
+//! A request is sent to a worker again only where that cannot double a row: when nothing was taken, when it
+//! waits for a reply, because its row has an id then, or when the source has stopped: the next one knows the
+//! request if it has its rows.
 
 mod routes;
 
 use std::time::Duration;
 
-use axum::body::{Body, Bytes};
+use axum::body::{Body, BodyDataStream, Bytes};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
 use schemars::JsonSchema;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tonic::{Code, Status};
@@ -31,6 +34,8 @@ const REQUEST_BYTES: usize = 16 << 10;
 const CHECKPOINT_DEADLINE_MS: u64 = 60_000;
 const REPLY_DEADLINE_MS: u64 = 1000;
 const DEADLINE_MS_MAX: u64 = 600_000;
+/// How long the rest of a refused body is read.
+const DISCARDED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -69,18 +74,38 @@ enum Stage {
 struct Push<'a> {
     call: &'a Call,
     wants_reply: bool,
+    /// Empty if it waits for a reply.
+    request_id: String,
     stage: Stage,
+    /// A source has stopped with the request, so its rows may be kept whatever happens next.
+    was_interrupted: bool,
 }
 
 /// Serves the route. The leader admits the caller when it says where the rows go, before the body is read.
 pub(crate) async fn serve(call: Call, body: Body) -> Result<Response> {
+    let mut body = body.into_data_stream();
+    let answer = answer(&call, &mut body).await;
+    // Many clients read only when they have written all. If the connection broke before, they would never
+    // see a refusal, and try again for ever. One that expects a 100 waits to be asked for its body.
+    if !axum::body::HttpBody::is_end_stream(&body) && !call.request.headers.contains_key(header::EXPECT) {
+        tokio::spawn(async move {
+            let discarding = async { while let Some(Ok(_)) = body.next().await {} };
+            call.gateway().within(DISCARDED_FOR, discarding).await;
+        });
+    }
+    answer
+}
+
+async fn answer(call: &Call, body: &mut BodyDataStream) -> Result<Response> {
     let options: Options = call.query()?;
     let (wants_reply, deadline_ms) = options.check()?;
     let stage = Stage::NotTaken("the cluster or the body is slow".to_owned());
-    let mut push = Push { call: &call, wants_reply, stage };
+    let request_id = if wants_reply { String::new() } else { crate::random_id()? };
+    let mut push = Push { call, wants_reply, request_id, stage, was_interrupted: false };
     let outcome = call.gateway().within(Duration::from_millis(deadline_ms), push.run(body)).await;
     let failure = match outcome.unwrap_or_else(|| Err(push.too_late(deadline_ms))) {
         Ok(response) => return Ok(response),
+        Err(_) if push.was_interrupted => unknown("the job has stopped, and has not confirmed them since"),
         Err(failure) => failure,
     };
     if !(failure.status.is_server_error() || failure.status == StatusCode::TOO_MANY_REQUESTS) {
@@ -89,9 +114,15 @@ pub(crate) async fn serve(call: Call, body: Body) -> Result<Response> {
     let Some(default) = options.default else {
         return Ok(([(header::RETRY_AFTER, HeaderValue::from_static("1"))], failure).into_response());
     };
-    let reply = Some(serde_json::from_str(&default).unwrap_or(Value::String(default)));
-    let reason = Some(failure.message());
-    Ok(json(StatusCode::OK, &Pushed { reply, is_default: Some(true), reason, row_count: None }))
+    let is_json = serde_json::from_str::<IgnoredAny>(&default).is_ok();
+    let reply = if is_json { default } else { Value::String(default).to_string() };
+    let reason = Value::String(failure.message());
+    Ok(json_text(format!(r#"{{"reply":{reply},"is_default":true,"reason":{reason}}}"#)))
+}
+
+/// Replies and defaults pass through no parser, which would round decimals.
+fn json_text(body: String) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 impl Options {
@@ -114,10 +145,11 @@ impl Options {
 }
 
 impl Push<'_> {
-    async fn run(&mut self, body: Body) -> Result<Response> {
+    async fn run(&mut self, body: &mut BodyDataStream) -> Result<Response> {
         let call = self.call;
         let mut route = self.locate(VALID_FOR).await?;
-        if guard::text(&call.request.headers, header::CONTENT_ENCODING).is_some_and(|kind| kind != "identity")
+        if guard::text(&call.request.headers, header::CONTENT_ENCODING)
+            .is_some_and(|kind| !kind.eq_ignore_ascii_case("identity"))
         {
             return Err(ApiError::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -143,6 +175,7 @@ impl Push<'_> {
                     return Err(failure.into());
                 }
                 _ if self.wants_reply => {}
+                Code::Aborted => self.was_interrupted = true,
                 _ => {
                     // The next request must not go to a worker that is gone.
                     call.gateway().push_routes.doubt(call);
@@ -160,6 +193,11 @@ impl Push<'_> {
         loop {
             match gateway.push_routes.find(self.call, age_max).await {
                 Ok(route) if self.wants_reply && route.reply_sink.is_empty() => {
+                    if age_max > RETRY_PAUSE {
+                        // An upgrade may have added the sink since the route was found.
+                        age_max = Duration::ZERO;
+                        continue;
+                    }
                     let table = self.call.segment("table");
                     return Err(ApiError::conflict(format!(
                         "the job has no reply sink for '{table}': add one"
@@ -185,7 +223,13 @@ impl Push<'_> {
         };
         let job_id = route.job_id.clone();
         let source = route.source.clone();
-        let request = v1::PushRequest { job_id: job_id.clone(), source, body, wants_reply: self.wants_reply };
+        let request = v1::PushRequest {
+            job_id: job_id.clone(),
+            source,
+            body,
+            wants_reply: self.wants_reply,
+            request_id: self.request_id.clone(),
+        };
         let taken = match client(&route.source_address)?.push(request).await {
             Ok(taken) => taken.into_inner(),
             Err(failure) => return Ok(Err(failure)),
@@ -197,11 +241,10 @@ impl Push<'_> {
             )));
         }
         let request = v1::AwaitReplyRequest { job_id, sink: route.reply_sink.clone(), id: taken.id };
-        Ok(client(&route.reply_address)?.await_reply(request).await.map(|reply| {
-            // Not through a parser, which would round decimals.
-            let body = format!(r#"{{"reply":{},"is_default":false}}"#, reply.into_inner().row);
-            ([(header::CONTENT_TYPE, "application/json")], body).into_response()
-        }))
+        Ok(client(&route.reply_address)?
+            .await_reply(request)
+            .await
+            .map(|reply| json_text(format!(r#"{{"reply":{},"is_default":false}}"#, reply.into_inner().row))))
     }
 
     fn too_late(&self, deadline_ms: u64) -> ApiError {
