@@ -85,8 +85,43 @@ fn messages_count_once_through_kills_rescales_and_queries() {
 }
 
 #[test]
+fn savepoint_is_refused_while_its_job_uses_the_session() {
+    let (broker, cluster) = (MqttBroker::start(), Cluster::start(1, 2));
+    let path = |name: &str| broker.directory().join(name).display().to_string();
+    for name in ["first", "copy"] {
+        let script = copying(&broker, "300 ms", &broker.directory().join(name));
+        std::fs::write(path(&format!("{name}.sql")), script.replace(", 'client-id' = 'fleet'", "")).unwrap();
+    }
+    let submitted = succeed(cluster.client(&["run", "-d", &path("first.sql")]));
+    let job = submitted.split_whitespace().last().unwrap();
+    cluster.wait_for_checkpoint(job);
+    let taken = succeed(cluster.client(&["savepoint", job, &path("savepoints")]));
+    let savepoint = taken.split_whitespace().find(|word| word.starts_with("file://")).unwrap();
+    let copy = || cluster.client(&["run", "-d", &path("copy.sql"), "-s", savepoint]);
+    let named_copy = cluster.client(&["apply", &path("copy.sql"), "--name", "copy", "-s", savepoint]);
+    for refusal in [fail(copy()), fail(named_copy)] {
+        assert!(refusal.contains("still uses the MQTT session"), "{refusal}");
+    }
+    succeed(cluster.client(&["stop", job]));
+    cluster.wait_for(job, "FINISHED");
+    succeed(copy());
+}
+
+#[test]
 fn session_without_checkpoints_is_refused() {
     let (broker, cluster) = (MqttBroker::start(), Cluster::start(1, 1));
     let script = copying(&broker, "0", &broker.directory().join("out"));
     assert!(fail(cluster.client(&["sql", "-d", "-e", &script])).contains("nothing is acknowledged"));
+}
+
+#[test]
+fn rewind_is_refused_because_messages_cannot_be_read_again() {
+    let (broker, cluster) = (MqttBroker::start(), Cluster::start(1, 2));
+    let file = broker.directory().join("fleet.sql");
+    for interval in ["300 ms", "200 ms"] {
+        std::fs::write(&file, copying(&broker, interval, &broker.directory().join("out"))).unwrap();
+        succeed(cluster.client(&["apply", file.to_str().unwrap(), "--name", "fleet", "--probation", "0 s"]));
+    }
+    let refusal = fail(cluster.client(&["rollback", "fleet", "--rewind", "--allow-duplicates"]));
+    assert!(refusal.contains("taken since the cut would be lost"), "{refusal}");
 }
