@@ -128,10 +128,15 @@ async fn crash_loses_nothing_and_stop_repeats_nothing() {
 
     let mut second = Attempt::restore(&settings, checkpoint).await;
     assert_eq!(second.read(2900).await, texts(100..3000));
+    // Mosquitto 2.0.11 counts unacknowledged messages against the queue of an absent client.
+    second.checkpoint();
+    assert_eq!(second.read(0).await, texts(0..0));
+    publish(&broker, 3000..3005);
+    assert_eq!(second.read(5).await, texts(3000..3005));
     let savepoint = second.stop();
-    publish(&broker, 3000..3010);
+    publish(&broker, 3005..3010);
     let mut third = Attempt::restore(&settings, savepoint).await;
-    assert_eq!(third.read(10).await, texts(3000..3010));
+    assert_eq!(third.read(5).await, texts(3005..3010));
     third.checkpoint();
     assert_eq!((third.read(0).await, third.warnings()), (vec![], vec![]));
     let without_state = third.splits.iter().map(|split| Split { position: None, ..split.clone() }).collect();
