@@ -116,7 +116,7 @@ fn d9_source_gives_each_committed_record_once_after_any_restore() {
         broker.produce("in", &records[..300]);
         broker.produce(
             "in",
-            &[(0, "k", Some("{\"id\":\"x\"}")), (1, "k", None), (1, "k", Some(" ")), (0, "k", Some("[]"))],
+            &[(0, "k", Some("{\"id\":\"x\"}")), (1, "k", None), (1, "k", Some(" ")), (0, "k", Some("7"))],
         );
         // An aborted transaction: its records are skipped, and its end has an offset without a message.
         let producer = broker.producer(&[("transactional.id", "t")]);
