@@ -336,6 +336,19 @@ async fn truncation_that_cascades_stops_the_source_that_does_not_ignore_it() {
     assert!(error.code == CHANGED && error.message.contains("items"), "{error}");
 }
 
+/// Reads the 50,000 rows of the second source. The first is polled only when they pause: it has no rows to
+/// wait for, but its positions fill its queue, which would hold the log up.
+async fn read_backlog(group: &mut Group) {
+    let read = async {
+        while group.jobs[1].seen.rows.len() < 50000 {
+            if !group.jobs[1].poll().await.unwrap() {
+                group.jobs[0].poll().await.unwrap();
+            }
+        }
+    };
+    tokio::time::timeout(DEADLINE, read).await.expect("the backlog is read");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn source_is_stalled_while_it_skips_the_log_that_another_catches_up_on() {
     let database = server(&[]);
@@ -344,12 +357,12 @@ async fn source_is_stalled_while_it_skips_the_log_that_another_catches_up_on() {
     let earlier = group.checkpoint().await;
     database.psql("INSERT INTO behind SELECT generate_series(1, 50000), 0");
     database.psql("INSERT INTO ahead VALUES (1, 1)");
-    group.jobs[1].read_until(|job| job.seen.rows.len() == 50000).await;
+    read_backlog(&mut group).await;
     group.catch_up(&database).await;
     let saved = [group.checkpoint().await.remove(0), earlier[1].clone()];
     let mut group = group.restore(&saved, []);
     group.read_until(|jobs| jobs[1].seen.rows.len() > 200).await;
     assert!(group.jobs[0].stall().is_on());
-    group.jobs[1].read_until(|job| job.seen.rows.len() == 50000).await;
+    read_backlog(&mut group).await;
     group.read_until(|jobs| !jobs[0].stall().is_on()).await;
 }
