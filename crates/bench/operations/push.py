@@ -170,6 +170,7 @@ async def p99_through_kafka_ms(cluster: Cluster, broker: Broker, pair: int) -> f
     listener = Thread(target=listen)
     listener.start()
     sent_at = await at_steady_rate(lambda number: producer.produce(payments, payment(number)))
+    producer.flush(PATIENCE_S)
     listener.join()
     return p99_ms(sent_at, answered_at)
 
