@@ -7,7 +7,7 @@ demo:
 	@scripts/setup
 	@scripts/demo $(ARGS)
 
-# The production job between Kafka, Redis, S3 and a webhook, on 100,000 reports per second, with a verdict.
+# The production job between Kafka, Redis, S3 and a webhook, on up to 100,000 reports per second, with a verdict.
 demo-kafka:
 	@scripts/setup
 	@scripts/demo-kafka $(ARGS)

@@ -1,6 +1,6 @@
 # Truck tracking as it runs in production: reports from Kafka; latest positions and counters in Redis, traffic per region and
 # late shipments back to Kafka, alerts to a webhook, everything as files in S3, and what cannot be read to a topic of its own.
-# `make demo-kafka` runs it on 100,000 reports per second and compares all of it with the truth.
+# `make demo-kafka` runs it on up to 100,000 reports per second and compares all of it with the truth.
 name: truck-tracking
 parameters:
   brokers: null          # host:port of Kafka
