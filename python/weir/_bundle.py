@@ -207,9 +207,15 @@ def explain(error: BaseException) -> str:
     frames = error.__traceback__
     while frames and frames.tb_frame.f_globals.get("__package__") in ("weir", "importlib"):
         frames = frames.tb_next
-    lines = traceback.format_exception_only(error)
+    try:
+        lines = traceback.format_exception_only(error)
+        report = traceback.format_exception(type(error), error, frames)
+    except Exception:
+        # Python 3.15 searches the package of a missing module for a hint, and fails if that package has no files.
+        lines = [f"{type(error).__name__}: {error}\n"]
+        report = ["Traceback (most recent call last):\n", *traceback.format_tb(frames), *lines]
     summary = next((line for line in lines if not line.startswith(" ")), lines[0]).strip().partition("\n")[0]
-    whole = explain_path("".join(traceback.format_exception(type(error), error, frames)).rstrip())
+    whole = explain_path("".join(report).rstrip())
     if len(whole) > TRACEBACK_CHARACTERS_MAX:
         half = TRACEBACK_CHARACTERS_MAX // 2
         whole = f"{whole[:half]}\n...\n{whole[-half:]}"
