@@ -1,5 +1,5 @@
 // The login page, and the page of tokens and the audit log.
-import type { JSX } from "preact";
+import type { JSX, TargetedSubmitEvent } from "preact";
 import { useState } from "preact/hooks";
 import { request, type Caller, type Role } from "./api";
 import { sentence, time } from "./format";
@@ -13,7 +13,7 @@ const DAY_MS = 86_400_000;
 export function Login({ done }: { done(caller: Caller): void }): JSX.Element {
   useTitle("Log in");
   const [error, setError] = useState<string | null>(null);
-  const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>): void => {
+  const submit = (event: TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const token = new FormData(event.currentTarget).get("token");
     request<Caller>("POST", "/api/login", { token }).then(done, (refusal: Error) => setError(refusal.message));

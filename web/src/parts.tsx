@@ -1,5 +1,5 @@
 // The parts that all pages are made of.
-import { createContext, type ComponentChildren, type JSX } from "preact";
+import { createContext, type ComponentChildren, type JSX, type TargetedSubmitEvent } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { request, type Caller, type Health, type Refusal } from "./api";
 import { withControls } from "./controls";
@@ -145,7 +145,7 @@ export function Confirm({ label, title, confirm, isDangerous, isWide, isReady = 
   const [state, setState] = useState<{ isBusy?: boolean; error?: string; outcome?: ComponentChildren } | null>(null);
   useEffect(() => dialog.current?.showModal(), [state !== null]);
   const close = (): void => dialog.current?.close();
-  const submit = async (event: JSX.TargetedSubmitEvent<HTMLFormElement>): Promise<void> => {
+  const submit = async (event: TargetedSubmitEvent<HTMLFormElement>): Promise<void> => {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
     setState({ isBusy: true });

@@ -1,5 +1,5 @@
 // A plan as a picture: a box for each chain of operators, with rates and backpressure on the edges.
-import dagre from "@dagrejs/dagre";
+import { Graph as Layout, layout } from "@dagrejs/dagre";
 import type { JSX } from "preact";
 import { useMemo } from "preact/hooks";
 import type { Edge, Plan, Vertex } from "../api";
@@ -37,11 +37,11 @@ function fit(text: string, pixels: number, font: string): [string, number] {
   return [cut, ruler.measureText(cut).width];
 }
 
-function layOut({ vertices, edges }: Plan, failed?: string): dagre.graphlib.Graph {
-  const graph = new dagre.graphlib.Graph({ multigraph: true }).setGraph({ rankdir: "LR", nodesep: 16, ranksep: 30, marginx: 4, marginy: 4 });
+function layOut({ vertices, edges }: Plan, failed?: string): Layout {
+  const graph = new Layout({ multigraph: true }).setGraph({ rankdir: "LR", nodesep: 16, ranksep: 30, marginx: 4, marginy: 4 });
   for (const vertex of vertices) graph.setNode(`${vertex.vertex_id}`, { width: WIDTH, height: height(vertex, failed) });
   edges.forEach((edge, at) => graph.setEdge(`${edge.source_vertex_id}`, `${edge.target_vertex_id}`, { width: 76, height: 30, labelpos: "c" }, `${at}`));
-  dagre.layout(graph);
+  layout(graph);
   return graph;
 }
 
@@ -94,7 +94,7 @@ export function Graph({ plan, selected, select, bottleneck, failed, linkOf }: Pr
   const { width = 0, height: total = 0 } = graph.graph();
   return (
     <div class="scroll graph" role="region" aria-label="Graph of the job" tabIndex={0}>
-      <svg viewBox={`0 0 ${width} ${total}`} style={{ maxWidth: width, minWidth: width * 0.8 }}>
+      <svg viewBox={`0 0 ${width} ${total}`} style={{ maxWidth: `${width}px`, minWidth: `${width * 0.8}px` }}>
         {plan.edges.map((edge, at) => {
           const [from, to] = [graph.node(`${edge.source_vertex_id}`), graph.node(`${edge.target_vertex_id}`)];
           const { points, x, y } = graph.edge({ v: `${edge.source_vertex_id}`, w: `${edge.target_vertex_id}`, name: `${at}` });
