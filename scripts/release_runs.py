@@ -54,7 +54,7 @@ def services(directory: Path, *names: str) -> Iterator[None]:
 
 def count(word: str, info: str) -> int:
     """The number with which a line of `weir info` begins."""
-    found = re.search(rf"^{word} +([\d,]+)", info, re.M)
+    found = re.search(rf"^{word} +([\d,]+)", info, re.MULTILINE)
     return int(found[1].replace(",", "")) if found else 0
 
 
@@ -63,7 +63,9 @@ class Program:
     path: Path
 
     def __call__(self, *arguments: str | Path, cwd: Path | None = None) -> str:
-        done = subprocess.run([self.path, *arguments], cwd=cwd, text=True, capture_output=True, timeout=600)
+        done = subprocess.run(
+            [self.path, *arguments], cwd=cwd, text=True, capture_output=True, timeout=600, check=False
+        )
         if done.returncode != 0:
             sys.exit(f"weir {' '.join(map(str, arguments))}\n{done.stderr}")
         return done.stdout
@@ -99,7 +101,7 @@ class Program:
     def info(self, job: list[str]) -> str:
         """`weir info` of a job that must not have ended."""
         info = self("info", *job)
-        if re.search(r"^State +(FAILED|FINISHED)", info, re.M):
+        if re.search(r"^State +(FAILED|FINISHED)", info, re.MULTILINE):
             sys.exit(f"the job has ended too early:\n{info}")
         return info
 

@@ -53,7 +53,7 @@ class Demo:
     def start_coordinator(self) -> None:
         # On a busy machine, the default lease would also end workers that nobody has killed.
         self.start("coordinator", "coordinator", "--listen", "127.0.0.1:0", "--lease", "10 s")
-        log, listens = self.data / "coordinator.log", re.compile(r"^Coordinator.* at (\S+)\n", re.M)
+        log, listens = self.data / "coordinator.log", re.compile(r"^Coordinator.* at (\S+)\n", re.MULTILINE)
         self.wait("the coordinator listens", lambda: listens.search(log.read_text()))
         self.address = listens.findall(log.read_text())[0]
 
@@ -63,7 +63,7 @@ class Demo:
     def weir(self, *arguments: str, exits: int = 0) -> str:
         print("$ weir", *arguments, flush=True)
         command = [self.program, *arguments, "-m", self.address]
-        done = subprocess.run(command, cwd=SQL, stdout=subprocess.PIPE, text=True, timeout=PATIENCE_S)
+        done = subprocess.run(command, cwd=SQL, stdout=subprocess.PIPE, text=True, timeout=PATIENCE_S, check=False)
         print(done.stdout, end="", flush=True)
         if done.returncode != exits:
             raise RuntimeError(f"weir has exited with {done.returncode}; the logs are in {self.data}")
@@ -169,7 +169,7 @@ def main() -> int:
     demo = Demo(str(options.weir.resolve()), options.data.resolve())
     try:
         return 0 if demo.run(options.skip_overwrite) else 1
-    except (Exception, KeyboardInterrupt):
+    except (Exception, KeyboardInterrupt):  # noqa: BLE001
         traceback.print_exc()
         return 2
     finally:

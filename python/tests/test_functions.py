@@ -285,7 +285,7 @@ class Bundles(unittest.TestCase):
 
     def test_fault_of_the_set_up_is_no_fault_of_a_row(self):
         def run(statement, func_type="general"):
-            return evaluate(udf(lambda _: exec(statement), "INT", "INT", func_type=func_type), pa.array([1]))
+            return evaluate(udf(lambda _: exec(statement), "INT", "INT", func_type=func_type), pa.array([1]))  # noqa: S102
 
         self.write("unreadable.py", b"def")
         self.write("native.py", b"raise OSError('no shared library')")

@@ -71,7 +71,7 @@ class Accumulator(Evaluator):
             value = self.function(*self._columns(_arguments(accumulator)))
             if isinstance(value, pa.Scalar):
                 value = value.as_py()
-            elif self.function.func_type == "pandas" and isinstance(value, numbers.Real) and value != value:
+            elif self.function.func_type == "pandas" and isinstance(value, numbers.Real) and value != value:  # noqa: PLR0124
                 value = None
         else:
             value = None

@@ -33,7 +33,7 @@ def main(task: dict[str, Any], directory: Path) -> None:
     """Does its task, and talks to Weir on what was standard input."""
     channel = os.dup(0)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    requests, replies = open(channel, "rb", closefd=False), open(channel, "wb", closefd=False)
+    requests, replies = open(channel, "rb", closefd=False), open(channel, "wb", closefd=False)  # noqa: SIM115
     faulthandler.enable()
     if "modules" in task:
         _serve_stages(task, directory, requests, replies)

@@ -311,7 +311,9 @@ def _bundle(script: str, parameters: Mapping[str, str]) -> str | None:
     # In a process of its own: this one may have imported other versions of the modules.
     program = f"import sys; sys.path[0] = {str(Path(__file__).parent.parent)!r}; import weir._bundle as b; b.main()"
     with tempfile.TemporaryDirectory(prefix="weir-python-") as directory:
-        ended = subprocess.run([sys.executable, "-c", program, directory], input=json.dumps([files, names]).encode())
+        ended = subprocess.run(
+            [sys.executable, "-c", program, directory], input=json.dumps([files, names]).encode(), check=False
+        )
         written = Path(directory, "bundle.json")
         if not written.exists():
             raise ScriptRefused([f"importing {', '.join(names)} ended Python with status {ended.returncode}"], [])

@@ -37,7 +37,7 @@ def command(*words):
 
 
 def output_of(words, **options):
-    done = subprocess.run(words, capture_output=True, text=True, timeout=3 * TIMEOUT_S, **options)
+    done = subprocess.run(words, capture_output=True, text=True, timeout=3 * TIMEOUT_S, check=False, **options)
     if done.returncode:
         raise Refused(done.stdout + done.stderr)
     return done.stdout

@@ -27,7 +27,7 @@ class Failed(Exception):
 
 def run(*command: str | Path, stdin: str = "", env: dict[str, str] | None = None) -> str:
     environment = {**os.environ, **(env or {})}
-    done = subprocess.run(command, input=stdin, env=environment, capture_output=True, text=True)
+    done = subprocess.run(command, input=stdin, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Failed(f"{Path(command[0]).name}: {done.stdout}{done.stderr}")
     return done.stdout

@@ -33,7 +33,7 @@ class Stage:
 
 def certificates(directory: Path) -> dict[str, str]:
     """With the names that the manual asks for."""
-    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90".split()
+    new = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "90"]
     run(*new, "-subj", "/CN=authority", "-keyout", directory / "ca.key", "-out", directory / "ca.crt")
     run(
         *new,

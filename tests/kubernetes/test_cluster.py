@@ -199,7 +199,7 @@ def test_prometheus_answers_every_query_of_the_dashboard(stage, orders):
         for query in queries:
             filled = query.replace("$__rate_interval", "1m").replace("$job", "orders|meter")
             url = f"http://127.0.0.1:{port}/api/v1/query?query={urllib.parse.quote(filled)}"
-            until(f"{query} has a series", lambda: json.loads(fetch(url))["data"]["result"])
+            until(f"{query} has a series", lambda url=url: json.loads(fetch(url))["data"]["result"])
         metrics = json.loads(fetch(f"http://127.0.0.1:{port}/api/v1/targets/metadata"))["data"]
         assert metrics and not {one["metric"] for one in metrics if not one["help"]}
     stage.api.kubectl("delete", "weirjob/meter", PATIENT)

@@ -131,13 +131,13 @@ def report(bench: Bench, pairs: list[tuple[Run, Run]], reading: Run) -> dict[str
     strict = [baseline.computing_cpu_s / own.cpu_s for own, baseline in pairs if baseline.computing_cpu_s]
     peak, children = max(of.peak_mib for of in owns), max(of.children_peak_mib for of in owns)
     lines = [
-        f"{bench.rows:,} rows: {bench.rows / own_s:,.0f} per CPU-second; "
-        f"{case.baseline} {bench.rows / baseline_s:,.0f}",
+        (f"{bench.rows:,} rows: {bench.rows / own_s:,.0f} per CPU-second; "
+         f"{case.baseline} {bench.rows / baseline_s:,.0f}"),
         f"ratio {ratio:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f}), floor {case.floor}, goal {case.goal}: {verdict}",
         *([f"ratio to the baseline's computation alone {median(strict):.2f}"] if strict else []),
         f"start-up and reading take {reading.cpu_s / own_s:.0%} of Weir's time",
-        f"peak {peak:.0f} MiB, {'within' if peak <= MEMORY_MIB else 'BEYOND'} --memory {MEMORY_MIB}MiB; "
-        f"children {children:.0f} MiB; baseline {max(of.peak_mib for of in baselines):.0f} MiB",
+        (f"peak {peak:.0f} MiB, {'within' if peak <= MEMORY_MIB else 'BEYOND'} --memory {MEMORY_MIB}MiB; "
+         f"children {children:.0f} MiB; baseline {max(of.peak_mib for of in baselines):.0f} MiB"),
     ]
     print(f"{bench.name:<10}" + f"\n{'':<10}".join(lines), flush=True)
     runs = {"weir": list(map(asdict, owns)), "baseline": list(map(asdict, baselines)), "reading": asdict(reading)}

@@ -29,7 +29,9 @@ class Security:
 
     def certify(self, name: str, *options: str) -> None:
         command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.pem"
-        made = subprocess.run([*command.split(), *options], cwd=self.directory, capture_output=True, text=True)
+        made = subprocess.run(
+            [*command.split(), *options], cwd=self.directory, capture_output=True, text=True, check=False
+        )
         if made.returncode:
             sys.exit(f"Cannot make a certificate. That needs OpenSSL 3; --plain does not.\n{made.stderr}")
 

@@ -144,5 +144,5 @@ def kafka_broker(directory: Path, is_secured: bool = False, relay_port: int | No
         subprocess.run([services, "up", "kafka"], env=environment, stdout=sys.stderr, check=True)
         yield Broker(f"127.0.0.1:{port}", directory / "kafka/data", security)
     finally:
-        subprocess.run([services, "down", "kafka"], env=environment, stdout=subprocess.DEVNULL)
+        subprocess.run([services, "down", "kafka"], env=environment, stdout=subprocess.DEVNULL, check=False)
         shutil.rmtree(directory / "kafka/data", ignore_errors=True)

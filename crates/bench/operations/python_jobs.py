@@ -176,7 +176,7 @@ def main() -> None:
     options.out.mkdir(parents=True, exist_ok=True)
     class_path = script("services", "install", "flink-cluster").split(":")
     jar = next(Path(entry) for entry in class_path if "flink-sql-connector-kafka" in entry)
-    flink = Path(script("python-tools", "apache-flink-2.3.0", "apache-flink==2.3.0"), "bin/python")
+    flink = Path(script("install-pyflink"), "bin/python")
     packages = os.pathsep.join([str(ROOT / "python"), str(ROOT / "python/compat")])
     of_weir = {"WEIR_BINARY": str(options.weir.resolve()), "PYTHONPATH": packages}
     engines = [Engine("Weir", Path(script("python-readers")), of_weir), Engine("Flink", flink, {})]

@@ -78,7 +78,9 @@ class Cluster:
 
     def weir(self, verb: str, *arguments: str) -> str:
         command = [self.binary, verb, "-m", self.address, *arguments]
-        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=PATIENCE_S)
+        done = subprocess.run(
+            command, cwd=self.directory, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        )
         if done.returncode:
             sys.exit(f"{' '.join(command)} has failed:\n{done.stdout}{done.stderr}")
         return done.stdout

@@ -38,7 +38,7 @@ def slow(n: int) -> int:
 def simulated(program: Path | None) -> Figures:
     cargo = ["cargo", "test", "--locked", "-p", "weir-coordinator", "--lib", "--"]
     command = [*([str(program)] if program else cargo), "simulated_days_on_many_cores", "--ignored", "--nocapture"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     runs = re.findall(r"steady day (\[.*\]), rise (\[.*\]), fall (\[.*\])", done.stderr)
     if done.returncode or not runs:
         sys.exit(done.stdout + done.stderr)

@@ -34,7 +34,7 @@ class Local:
 
     def client(self, command: str, *arguments: str) -> None:
         words = [str(self.binary), command, "-m", f"127.0.0.1:{self.port}", *arguments]
-        ended = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE_S)
+        ended = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
         if ended.returncode:
             sys.exit(f"`weir {command}` has failed:\n{ended.stderr}")
 

@@ -50,8 +50,8 @@ class Workload:
             f"CREATE VIEW keyed AS SELECT {SCATTERED} AS k, price, {self.payload} AS p, `dateTime` FROM bid;",
             f"CREATE VIEW answer AS {self.select};",
             # The harness ends a statement at the end of a line.
-            "EXECUTE STATEMENT SET BEGIN INSERT INTO dropped SELECT * FROM answer; "
-            f"INSERT INTO printed SELECT {names} FROM answer WHERE {self.sampled}; END;\n",
+            ("EXECUTE STATEMENT SET BEGIN INSERT INTO dropped SELECT * FROM answer; "
+             f"INSERT INTO printed SELECT {names} FROM answer WHERE {self.sampled}; END;\n"),
         ]
         return "\n".join(lines).replace("{events}", str(self.events))
 

@@ -121,6 +121,8 @@ fn integers(returned: &Returned) -> Vec<i64> {
     returned.rows.column(0).as_primitive::<Int64Type>().values().to_vec()
 }
 
+const UNIT_TESTS: [&str; 3] = ["test_functions", "test_pyflink", "test_aggregates"];
+
 fn run_unit_tests(python: &str, module: &str) {
     let mut command = Command::new(python);
     output_of(
@@ -131,18 +133,40 @@ fn run_unit_tests(python: &str, module: &str) {
     );
 }
 
+/// The other tests use the version in `.python-version`.
+fn run_unit_tests_on(version: &str) {
+    let python = output_of(Command::new(root().join("scripts/python-interpreter")).arg(version));
+    let mut install = Command::new(root().join("scripts/python-tools"));
+    install.env("TOOLS_PYTHON", python).args([&format!("pyarrow-on-{version}"), "pyarrow"]);
+    let python = format!("{}/bin/python", output_of(&mut install));
+    for module in UNIT_TESTS {
+        run_unit_tests(&python, module);
+    }
+}
+
 #[test]
 fn package_passes_its_tests() {
-    run_unit_tests(&interpreter(), "test_functions");
-    run_unit_tests(&interpreter(), "test_pyflink");
-    run_unit_tests(&interpreter(), "test_aggregates");
+    for module in UNIT_TESTS {
+        run_unit_tests(&interpreter(), module);
+    }
+}
+
+#[test]
+fn package_passes_its_tests_on_the_newest_python() {
+    run_unit_tests_on("3.15");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn package_passes_its_tests_on_the_oldest_python() {
+    run_unit_tests_on("3.10");
 }
 
 #[test]
 #[ignore = "make test-long"]
 fn package_passes_its_tests_with_pandas() {
     let mut install = Command::new(root().join("scripts/python-tools"));
-    let environment = output_of(install.args(["pandas-3.1.1", "pandas==3.1.1", "pyarrow==27.0.0"]));
+    let environment = output_of(install.args(["pandas-3.1.2", "pandas==3.1.2", "pyarrow==27.0.0"]));
     run_unit_tests(&format!("{environment}/bin/python"), "test_pandas");
 }
 

@@ -77,7 +77,7 @@ class Demo:
         print("\n==> Starting a coordinator, a worker and the job, on a stream with two shards")
         # On a busy machine, the default lease would also end workers that nobody has killed.
         self.start("coordinator", "coordinator", "--listen", "127.0.0.1:0", "--lease", "10 s")
-        log, listens = self.data / "coordinator.log", re.compile(r"^Coordinator.* at (\S+)\n", re.M)
+        log, listens = self.data / "coordinator.log", re.compile(r"^Coordinator.* at (\S+)\n", re.MULTILINE)
         wait("the coordinator listens", lambda: listens.search(log.read_text()))
         cluster = ["-m", listens.findall(log.read_text())[0]]
         worker = self.start("worker-1", "worker", *cluster, "--slots", "2")
@@ -144,7 +144,7 @@ def main() -> int:
     try:
         with ExitStack() as processes:
             return 0 if Demo(options, processes).run(options.extra_report) else 1
-    except (Exception, KeyboardInterrupt):
+    except (Exception, KeyboardInterrupt):  # noqa: BLE001
         traceback.print_exc()
         print(f"The logs are in {options.data}", file=sys.stderr)
         return 2

@@ -43,31 +43,31 @@ MODULES = {
     ),
     "datastream.connectors.dynamic_kafka": (
         "Use a KafkaSource for each cluster, and `union`.",
-        "KafkaMetadataService SingleClusterTopicMetadataService KafkaStreamSubscriber KafkaStreamSetSubscriber "
-        "StreamPatternSubscriber KafkaRecordDeserializationSchema DynamicKafkaSource DynamicKafkaSourceBuilder",
+        ("KafkaMetadataService SingleClusterTopicMetadataService KafkaStreamSubscriber KafkaStreamSetSubscriber "
+         "StreamPatternSubscriber KafkaRecordDeserializationSchema DynamicKafkaSource DynamicKafkaSourceBuilder"),
     ),
     "datastream.connectors.elasticsearch": (
         _IN_SQL.format("the connector 'elasticsearch-7'"),
-        "FlushBackoffType ElasticsearchEmitter ElasticsearchSinkBuilderBase Elasticsearch6SinkBuilder "
-        "Elasticsearch7SinkBuilder ElasticsearchSink",
+        ("FlushBackoffType ElasticsearchEmitter ElasticsearchSinkBuilderBase Elasticsearch6SinkBuilder "
+         "Elasticsearch7SinkBuilder ElasticsearchSink"),
     ),
     "datastream.connectors.hybrid_source": ("Read both sources, and use `union`.", "HybridSource HybridSourceBuilder"),
     "datastream.connectors.kinesis": (
         _IN_SQL.format("the connector 'kinesis'"),
-        "KinesisShardAssigner KinesisDeserializationSchema WatermarkTracker FlinkKinesisConsumer "
-        "PartitionKeyGenerator KinesisStreamsSink KinesisStreamsSinkBuilder KinesisFirehoseSink "
-        "KinesisFirehoseSinkBuilder",
+        ("KinesisShardAssigner KinesisDeserializationSchema WatermarkTracker FlinkKinesisConsumer "
+         "PartitionKeyGenerator KinesisStreamsSink KinesisStreamsSinkBuilder KinesisFirehoseSink "
+         "KinesisFirehoseSinkBuilder"),
     ),
     "datastream.connectors.pulsar": (
         _THROUGH_KAFKA,
-        "StartCursor StopCursor RangeGenerator PulsarSource PulsarSourceBuilder TopicRoutingMode MessageDelayer "
-        "PulsarSink PulsarSinkBuilder PulsarDeserializationSchema PulsarSerializationSchema SubscriptionType",
+        ("StartCursor StopCursor RangeGenerator PulsarSource PulsarSourceBuilder TopicRoutingMode MessageDelayer "
+         "PulsarSink PulsarSinkBuilder PulsarDeserializationSchema PulsarSerializationSchema SubscriptionType"),
     ),
     "datastream.connectors.rabbitmq": (_THROUGH_KAFKA, "RMQConnectionConfig RMQSource RMQSink"),
     "datastream.formats.avro": (
         _IN_SQL.format("the format 'avro'"),
-        "AvroSchema GenericRecordAvroTypeInfo AvroInputFormat AvroBulkWriters AvroRowDeserializationSchema "
-        "AvroRowSerializationSchema",
+        ("AvroSchema GenericRecordAvroTypeInfo AvroInputFormat AvroBulkWriters AvroRowDeserializationSchema "
+         "AvroRowSerializationSchema"),
     ),
     "datastream.formats.orc": (_IN_SQL.format("the format 'parquet'"), "OrcBulkWriters"),
     "datastream.formats.parquet": (
@@ -77,8 +77,8 @@ MODULES = {
     "datastream.slot_sharing_group": ("Remove it: Weir places the tasks itself.", "MemorySize SlotSharingGroup"),
     "datastream.utils": (
         _NO_JVM,
-        "ResultTypeQueryable create_hadoop_configuration create_java_properties convert_to_python_obj "
-        "pickled_bytes_to_python_obj",
+        ("ResultTypeQueryable create_hadoop_configuration create_java_properties convert_to_python_obj "
+         "pickled_bytes_to_python_obj"),
     ),
     "find_flink_home": (_NO_JVM, "_find_flink_home"),
     "java_gateway": (
@@ -87,8 +87,8 @@ MODULES = {
     ),
     "serializers": (
         "Values without a declared type are pickled for you.",
-        "SpecialLengths IterableSerializer VarLengthDataSerializer PickleSerializer BatchedSerializer read_int "
-        "write_int",
+        ("SpecialLengths IterableSerializer VarLengthDataSerializer PickleSerializer BatchedSerializer read_int "
+         "write_int"),
     ),
     "table.compiled_plan": (_STATEMENT, "CompiledPlan"),
     "table.descriptors": (
@@ -97,11 +97,11 @@ MODULES = {
     ),
     "table.functions": (
         "Use the aggregate of SQL with that name.",
-        "AvgAggFunction Count1AggFunction CountAggFunction DecimalSum0AggFunction FirstValueAggFunction "
-        "FirstValueWithRetractAggFunction FloatSum0AggFunction IntSum0AggFunction LastValueAggFunction "
-        "LastValueWithRetractAggFunction ListAggFunction ListAggWithRetractAggFunction ListAggWsWithRetractAggFunction "
-        "MaxAggFunction MaxWithRetractAggFunction MinAggFunction MinWithRetractAggFunction Sum0AggFunction "
-        "SumAggFunction SumWithRetractAggFunction WelfordM2AggFunction",
+        ("AvgAggFunction Count1AggFunction CountAggFunction DecimalSum0AggFunction FirstValueAggFunction "
+         "FirstValueWithRetractAggFunction FloatSum0AggFunction IntSum0AggFunction LastValueAggFunction "
+         "LastValueWithRetractAggFunction ListAggFunction ListAggWithRetractAggFunction "
+         "ListAggWsWithRetractAggFunction MaxAggFunction MaxWithRetractAggFunction MinAggFunction "
+         "MinWithRetractAggFunction Sum0AggFunction SumAggFunction SumWithRetractAggFunction WelfordM2AggFunction"),
     ),
     "table.model_descriptor": ("Use CREATE MODEL in `execute_sql`.", "ModelDescriptor"),
     "table.module": ("Remove it: Weir has only the module core.", "HiveModule Module ModuleEntry"),
@@ -115,8 +115,8 @@ MODULES = {
     "table.table_pipeline": ("Use `execute_insert` or a statement set.", "TablePipeline"),
     "table.utils": (
         _INTERNAL,
-        "arrow_to_pandas pandas_to_arrow pickled_bytes_to_python_converter to_expression_jarray "
-        "tz_convert_from_internal tz_convert_to_internal",
+        ("arrow_to_pandas pandas_to_arrow pickled_bytes_to_python_converter to_expression_jarray "
+         "tz_convert_from_internal tz_convert_to_internal"),
     ),
     "util.api_stability_decorators": (
         "Remove the decorator.",
@@ -124,9 +124,9 @@ MODULES = {
     ),
     "util.java_utils": (
         _NO_JVM,
-        "to_jarray to_j_duration from_j_duration load_java_class is_instance_of get_j_env_configuration "
-        "get_field_value get_field invoke_method is_local_deployment add_jars_to_context_class_loader "
-        "to_j_explain_detail_arr create_url_class_loader",
+        ("to_jarray to_j_duration from_j_duration load_java_class is_instance_of get_j_env_configuration "
+         "get_field_value get_field invoke_method is_local_deployment add_jars_to_context_class_loader "
+         "to_j_explain_detail_arr create_url_class_loader"),
     ),
 }
 
@@ -136,12 +136,12 @@ LACKED = {
     "datastream.data_stream": (_INTERNAL, "WINDOW_STATE_NAME"),
     "datastream.functions": (
         _INTERNAL,
-        "AsyncFunctionDescriptor FunctionWrapper InternalIterableAllWindowFunction "
-        "InternalIterableProcessAllWindowFunction InternalIterableProcessWindowFunction InternalIterableWindowFunction "
-        "InternalProcessAllWindowContext InternalProcessWindowContext InternalSingleValueAllWindowFunction "
-        "InternalSingleValueProcessAllWindowFunction InternalSingleValueProcessWindowFunction "
-        "InternalSingleValueWindowFunction InternalWindowFunction PassThroughAllWindowFunction "
-        "PassThroughWindowFunction ReduceFunctionWrapper",
+        ("AsyncFunctionDescriptor FunctionWrapper InternalIterableAllWindowFunction InternalIterableWindowFunction "
+         "InternalIterableProcessAllWindowFunction InternalIterableProcessWindowFunction "
+         "InternalProcessAllWindowContext InternalProcessWindowContext InternalSingleValueAllWindowFunction "
+         "InternalSingleValueProcessAllWindowFunction InternalSingleValueProcessWindowFunction "
+         "InternalSingleValueWindowFunction InternalWindowFunction PassThroughAllWindowFunction "
+         "PassThroughWindowFunction ReduceFunctionWrapper"),
     ),
     "datastream.window": (_INTERNAL, "Min WindowOperationDescriptor long_to_int_with_bit_mixing mod_inverse"),
     "table.catalog": ("Use CREATE MODEL in `execute_sql`.", "CatalogModel"),
@@ -150,24 +150,24 @@ LACKED = {
     "table.table": (_IN_QUERY, "AggregatedTable FlatAggregateTable"),
     "table.types": (
         "Make the type with DataTypes.",
-        "ArrayType AtomicType BigIntType BinaryType BooleanType CharType DateType DayTimeIntervalType DecimalType "
-        "DoubleType FloatType FractionalType IntType IntegralType ListViewType LocalZonedTimestampType MapType "
-        "MapViewType MultisetType NullType NumericType RawType Resolution SmallIntType TimeType TimestampType "
-        "TinyIntType VarBinaryType VarCharType YearMonthIntervalType ZonedTimestampType create_arrow_schema "
-        "from_arrow_type to_arrow_type",
+        ("ArrayType AtomicType BigIntType BinaryType BooleanType CharType DateType DayTimeIntervalType DecimalType "
+         "DoubleType FloatType FractionalType IntType IntegralType ListViewType LocalZonedTimestampType MapType "
+         "MapViewType MultisetType NullType NumericType RawType Resolution SmallIntType TimeType TimestampType "
+         "TinyIntType VarBinaryType VarCharType YearMonthIntervalType ZonedTimestampType create_arrow_schema "
+         "from_arrow_type to_arrow_type"),
     ),
     "table.udf": (
         "Use `udf`, `udtf` or `udaf`.",
-        "DelegatingAsyncScalarFunction DelegatingPandasAggregateFunction DelegatingScalarFunction "
-        "DelegationTableFunction ImperativeAggregateFunction PandasAggregateFunctionWrapper "
-        "UserDefinedAggregateFunctionWrapper UserDefinedAsyncScalarFunctionWrapper UserDefinedFunction "
-        "UserDefinedFunctionWrapper UserDefinedScalarFunctionWrapper UserDefinedTableFunctionWrapper",
+        ("DelegatingAsyncScalarFunction DelegatingPandasAggregateFunction DelegatingScalarFunction "
+         "DelegationTableFunction ImperativeAggregateFunction PandasAggregateFunctionWrapper "
+         "UserDefinedAggregateFunctionWrapper UserDefinedAsyncScalarFunctionWrapper UserDefinedFunction "
+         "UserDefinedFunctionWrapper UserDefinedScalarFunctionWrapper UserDefinedTableFunctionWrapper"),
     ),
     "table.window": (
         "Begin with Tumble, Slide, Session or Over.",
-        "OverWindowPartitioned OverWindowPartitionedOrdered OverWindowPartitionedOrderedPreceding SessionWithGap "
-        "SessionWithGapOnTime SlideWithSize SlideWithSizeAndSlide SlideWithSizeAndSlideOnTime TumbleWithSize "
-        "TumbleWithSizeOnTime",
+        ("OverWindowPartitioned OverWindowPartitionedOrdered OverWindowPartitionedOrderedPreceding SessionWithGap "
+         "SessionWithGapOnTime SlideWithSize SlideWithSizeAndSlide SlideWithSizeAndSlideOnTime TumbleWithSize "
+         "TumbleWithSizeOnTime"),
     ),
     "util.exceptions": (
         _NO_JVM,

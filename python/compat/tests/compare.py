@@ -70,6 +70,7 @@ def difference_on_weir(name: str, directory: Path) -> str:
             capture_output=True,
             encoding="utf-8",
             timeout=TIME_LIMIT_SECONDS,
+            check=False,
         )
     if ended.returncode != 0:
         return f"It ended with status {ended.returncode}:\n{ended.stderr}"

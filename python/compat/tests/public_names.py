@@ -19,9 +19,12 @@ def public_names(source):
             yield from ast.literal_eval(node.value)
         elif isinstance(node, ast.Assign) and "TypeVar" not in ast.unparse(node.value):
             yield from (target.id for target in node.targets if isinstance(target, ast.Name))
-        elif isinstance(node, ast.ImportFrom) and str(node.module).startswith("pyflink"):
-            if NO_API.isdisjoint(node.module.split(".")):
-                yield from (alias.name for alias in node.names if alias.name[0].isupper() and not alias.asname)
+        elif (
+            isinstance(node, ast.ImportFrom)
+            and str(node.module).startswith("pyflink")
+            and NO_API.isdisjoint(node.module.split("."))
+        ):
+            yield from (alias.name for alias in node.names if alias.name[0].isupper() and not alias.asname)
 
 
 def main():

@@ -68,7 +68,9 @@ class BroadcastTest(unittest.TestCase):
     def output_of(self, command, last_lines):
         (self.directory / "job.py").write_text(PROGRAM + last_lines)
         variables = {**os.environ, "PYTHONPATH": os.pathsep.join([str(PACKAGES), str(PACKAGES.parent)])}
-        done = subprocess.run(command, cwd=self.directory, env=variables, capture_output=True, text=True, timeout=120)
+        done = subprocess.run(
+            command, cwd=self.directory, env=variables, capture_output=True, text=True, timeout=120, check=False
+        )
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         return done.stdout
 

@@ -209,8 +209,8 @@ class UnbuiltTest(unittest.TestCase):
 
     def test_importing_all_names_leaves_those_of_the_program(self):
         names = {"datetime": "mine", "config": "mine"}
-        exec("from pyflink.datastream.connectors.kafka import *", names)
-        exec("from pyflink.datastream.connectors.file_system import *", names)
+        exec("from pyflink.datastream.connectors.kafka import *", names)  # noqa: S102
+        exec("from pyflink.datastream.connectors.file_system import *", names)  # noqa: S102
         self.assertEqual([names["datetime"], names["config"], names["KafkaSink"]], ["mine", "mine", kafka.KafkaSink])
 
     def test_settings_without_effect_can_be_read_again(self):

@@ -232,7 +232,7 @@ class StepsTest(unittest.TestCase):
             "tuple": (Types.TUPLE([Types.INT(), Types.ROW_NAMED(["x"], [ANY])]), (1, Row(x={2}))),
             "map": (Types.MAP(Types.LONG(), Types.LIST(Types.STRING())), {1: ["a", None]}),
             "bytes": (Types.PRIMITIVE_ARRAY(Types.BYTE()), b"\xff"),
-            "decimal": (Types.BIG_DEC(), decimal.Decimal("100")),
+            "decimal": (Types.BIG_DEC(), decimal.Decimal(100)),
             "instant": (Types.INSTANT(), Instant(-1, 5000)),
             "time": (Types.SQL_TIMESTAMP(), datetime.datetime(2020, 1, 2, 3)),
             "none": (Types.DOUBLE(), None),
@@ -573,7 +573,9 @@ class HangupTest(unittest.TestCase):
                     ours.sendall((100).to_bytes(8, "little") + b'{"do"')
                 ours.shutdown(socket.SHUT_WR if is_in_request else socket.SHUT_RDWR)
                 command = [sys.executable, "-c", source, f"{directory}/code"]
-                ended = subprocess.run(command, stdin=theirs, stderr=subprocess.PIPE, env=environment, text=True)
+                ended = subprocess.run(
+                    command, stdin=theirs, stderr=subprocess.PIPE, env=environment, text=True, check=False
+                )
                 self.assertEqual(ended.stderr, "")
 
 

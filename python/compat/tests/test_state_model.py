@@ -87,10 +87,10 @@ def act(key, action, number, time):
         case "items":
             return key.map.items()
         case "change entries":
-            for _, entry in key.map.items():
+            for _, entry in key.map.items():  # noqa: PERF102 (items() is under test)
                 (entry or []).append(1)
         case "remove while reading":
-            for name, _ in key.map.items():
+            for name, _ in key.map.items():  # noqa: PERF102
                 if name > number:
                     key.map.remove(name)
         case "clear map":

@@ -340,7 +340,7 @@ tables.execute_sql("CREATE TABLE v (n INT) WITH ('connector' = 'blackhole')")
         (self.directory / "factor").write_text("100")
         environment = {**os.environ, "RATE": "7", "PYTHONHASHSEED": "0", **variables}
         command = [sys.executable, "-B", program]
-        ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
+        ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
         self.assertEqual(ended.returncode, 0, ended.stderr)
         return ended.stdout
 

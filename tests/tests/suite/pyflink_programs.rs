@@ -73,7 +73,7 @@ fn some_programs_write_what_was_recorded_on_flink() {
 #[ignore = "make test-long"]
 fn all_programs_write_what_a_fresh_run_of_flink_writes() {
     let fresh = tempfile::tempdir().expect("a directory");
-    let flink = script("python-tools", &["apache-flink-2.3.0", "apache-flink==2.3.0"]);
+    let flink = script("install-pyflink", &[]);
     let mut record = compare(&format!("{flink}/bin/python"), "record");
     output_of(record.arg("--outputs").arg(fresh.path()).env_remove("PYTHONPATH"));
 
@@ -92,7 +92,7 @@ fn all_programs_write_what_a_fresh_run_of_flink_writes() {
 #[test]
 #[ignore = "make test-long"]
 fn every_public_name_of_pyflink_imports_from_its_place() {
-    let flink = script("python-tools", &["apache-flink-2.3.0", "apache-flink==2.3.0"]);
+    let flink = script("install-pyflink", &[]);
     let mut python = Command::new(script("python-readers", &[]));
     python.arg("-B").arg(root().join("python/compat/tests/public_names.py")).arg(flink);
     output_of(python.env("PYTHONPATH", format!("{0}/python:{0}/python/compat", root().display())));

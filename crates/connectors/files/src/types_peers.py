@@ -20,8 +20,8 @@ import pyarrow.json
 import pyarrow.parquet
 
 NAN, INF = float("nan"), float("inf")
-EARLY = dt.datetime(1969, 12, 31, 23, 59, 59, 999999, dt.timezone.utc)
-LATE = dt.datetime(2026, 3, 1, 6, 0, 0, 123000, dt.timezone.utc)
+EARLY = dt.datetime(1969, 12, 31, 23, 59, 59, 999999, dt.UTC)
+LATE = dt.datetime(2026, 3, 1, 6, 0, 0, 123000, dt.UTC)
 COUNTS = pa.map_(pa.string(), pa.int32())
 NESTED = pa.struct({"n": pa.int32(), "maps": pa.list_(COUNTS)})
 # Each has a third row of nulls.

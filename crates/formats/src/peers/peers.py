@@ -10,7 +10,7 @@ import base64
 import importlib
 import json
 import sys
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 Row = dict[str, Any]
 
-MOMENT = datetime(2026, 3, 1, 6, 0, 0, 123000, timezone.utc)
+MOMENT = datetime(2026, 3, 1, 6, 0, 0, 123000, UTC)
 ROWS: list[Row] = [
     {
         "id": 1, "yes": True, "tiny": 7, "small": 300, "big": 1 << 40, "f": 1.5, "d": 0.1,
@@ -31,7 +31,7 @@ ROWS: list[Row] = [
     {
         "id": -(1 << 31), "yes": False, "tiny": -128, "small": -32768, "big": -(1 << 63), "f": -0.25,
         "d": 1e300, "amount": Decimal("-" + "9" * 34 + ".9999"), "s": "", "born": date(1, 1, 1),
-        "t": time(23, 59, 59, 999999), "ts": datetime(1969, 12, 31, 23, 59, 59, 999999, timezone.utc),
+        "t": time(23, 59, 59, 999999), "ts": datetime(1969, 12, 31, 23, 59, 59, 999999, UTC),
         "codes": [], "m": {}, "ship_to": {"town": None}, "ship": {"to": None}, "stops": [], "cars": {},
         "b": b"",
     },
@@ -140,7 +140,7 @@ def compiled(text: str, name: str, directory: Path) -> Any:
 def plain(value: Any) -> Any:
     """A value of Protobuf as one of Python."""
     if hasattr(value, "ToDatetime"):
-        return value.ToDatetime(timezone.utc)
+        return value.ToDatetime(UTC)
     if hasattr(value, "DESCRIPTOR"):
         fields = value.DESCRIPTOR.fields
         absent = {field.name for field in fields if field.has_presence and not value.HasField(field.name)}

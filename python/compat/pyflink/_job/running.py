@@ -121,7 +121,7 @@ class _LocalRun:
                 stderr=subprocess.PIPE,
                 encoding="utf-8",
                 errors="replace",
-                preexec_fn=_ending_with_parent(),
+                preexec_fn=_ending_with_parent(),  # noqa: PLW1509
             )
         except OSError as error:
             started.set_exception(JobError(f"{command[0]} does not start: {error}"))

@@ -35,7 +35,7 @@ Timers = dict[tuple[int, Any], int]
 class Elements:
     """A list: its log, then the pickles that were not decoded, and then the elements that were decoded or added."""
 
-    __slots__ = ("log", "chunks", "tail")
+    __slots__ = ("chunks", "log", "tail")
 
     def __init__(self, log: int | None, chunks: list[bytes], tail: list[Any]) -> None:
         self.log = log
@@ -44,7 +44,7 @@ class Elements:
 
 
 class Cells:
-    __slots__ = ("_key", "_logs", "encoded", "decoded", "kinds", "_timers", "deadlines", "_log_count")
+    __slots__ = ("_key", "_log_count", "_logs", "_timers", "deadlines", "decoded", "encoded", "kinds")
     # A plain value, a pickle, the pickles of a list, or the number of a log and whether it is that of a list.
     encoded: dict[Any, Any]
     # The kind of each stored state, such as "list", by the name of its descriptor.
@@ -59,7 +59,7 @@ class Cells:
         self._logs = logs
         # A cell whose decoded value is None is empty.
         self.decoded: dict[Any, Any] = {}
-        fields = (_VERSION, {}, {}, {}, {}, 0) if stored is None else loads(stored)
+        fields: tuple[Any, ...] = (_VERSION, {}, {}, {}, {}, 0) if stored is None else loads(stored)
         if fields[0] != _VERSION:
             raise ValueError("The state was written by another version of weir-pyflink. Install that version.")
         _, self.encoded, self.kinds, self._timers, self.deadlines, self._log_count = fields

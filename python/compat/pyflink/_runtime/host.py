@@ -26,7 +26,7 @@ MIN_TIME = -(2**63)
 class Cursor:
     """What goes with the record under way. An emitted value gets the `timestamp` that is set at that moment."""
 
-    __slots__ = ("timestamp", "key", "input_index", "watermark_ms", "processing_time_ms", "row", "late_rows")
+    __slots__ = ("input_index", "key", "late_rows", "processing_time_ms", "row", "timestamp", "watermark_ms")
 
     def __init__(self) -> None:
         self.timestamp: int | None = None

@@ -93,7 +93,7 @@ class FusedStage:
         inputs = batches.read_column(rows, program.INPUT)
         records = zip(values, keys, times, inputs, itertools.count())
         rows_left = 0
-        for value, key, cursor.timestamp, cursor.input_index, cursor.row in records:  # noqa: B020
+        for value, key, cursor.timestamp, cursor.input_index, cursor.row in records:
             if logs.is_full and not logs.admits(key):
                 rows_left = rows.num_rows - cursor.row
                 break

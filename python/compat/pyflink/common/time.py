@@ -18,7 +18,7 @@ class Duration:
 
     @staticmethod
     def of_nanos(nanos: int) -> Duration:
-        return Duration(round(nanos))
+        return Duration(round(nanos))  # noqa: RUF057 (programs pass floats too)
 
     @staticmethod
     def of_millis(millis: int) -> Duration:
@@ -45,7 +45,7 @@ class Time:
     """A length of time, such as that of a window."""
 
     def __init__(self, milliseconds: int) -> None:
-        self._milliseconds = round(milliseconds)
+        self._milliseconds = round(milliseconds)  # noqa: RUF057 (programs pass floats too)
 
     def to_milliseconds(self) -> int:
         return self._milliseconds

@@ -23,7 +23,7 @@ class Row:
     """Values by position, which may also have names: `Row(1, "a")` or `Row(id=1, name="a")`."""
 
     # Programs read `_fields` and `_values`. A row without names has no `_fields`.
-    __slots__ = ("_fields", "_values", "_row_kind")
+    __slots__ = ("_fields", "_row_kind", "_values")
     _fields: list[str]
     _values: list[Any]
     _row_kind: RowKind
