@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t weir .
 # `--target full` adds Python and ONNX Runtime. deploy/README.md says how to run it.
 
-ARG RUST_IMAGE=rust:1.94-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 # `prebuilt` compiles nothing, and takes the file `weir` in the root of the context.
 # `prebuilt-with-manual` also takes the directory `manual` there, a copy of the site that `make docs` builds.

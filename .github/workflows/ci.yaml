@@ -29,7 +29,7 @@ jobs:
           - {name: packages, target: dist}
     container:
       # The scripts install Debian's packages.
-      image: rust:1.94-bookworm
+      image: rust:1.100-bookworm
       # Tests kill processes, which an init must reap, and create namespaces to cut networks and fill disks.
       options: --init --privileged
     env:
@@ -41,6 +41,11 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      # The scripts take the versions of Python that Debian lacks from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
       - uses: actions/cache@v4
         with:
           path: ~/.cache/weir

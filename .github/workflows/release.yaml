@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 240
     container:
       # The packages need the C library of this image, or a later one.
-      image: rust:1.94-bookworm
+      image: rust:1.100-bookworm
       # The packages are tried under faults, which needs an init and namespaces.
       options: --init --privileged
     env:

@@ -14,7 +14,7 @@ use crate::route::{Call, Nothing, PUBLIC, Route};
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 const INDEX: &str = "index.html";
 const WITHOUT_UI: &str = "<!doctype html><html lang=en><title>Weir</title>\
-    <h1>This Weir was built without its web UI</h1><p>Install Node.js 18 or later, as \
+    <h1>This Weir was built without its web UI</h1><p>Install Node.js, as \
     <code>scripts/setup</code> does, and build it again. Packages have \
     the UI. The <a href=api/openapi.json>REST API</a> works without it.";
 

@@ -1,8 +1,8 @@
 //! Makes the OpenAPI document from the table of routes (pure).
 
-use schemars::r#gen::{SchemaGenerator, SchemaSettings};
-use schemars::schema::Schema;
-use serde_json::{Map, Value, json};
+use schemars::generate::SchemaSettings;
+use schemars::{Schema, SchemaGenerator};
+use serde_json::{Value, json};
 use weir_proto::v1::TokenRole as Role;
 
 use crate::error::ApiError;
@@ -18,14 +18,13 @@ pub(crate) fn document() -> Value {
             paths[template(route)][route.method.as_str().to_lowercase()] = operation;
         }
     }
-    let named =
-        schemas.take_definitions().into_iter().map(|(name, schema)| (name, written(schema, &mut schemas)));
+    let apply_transforms = true;
     json!({
         "openapi": "3.0.3",
         "info": {"title": "Weir", "version": env!("CARGO_PKG_VERSION")},
         "paths": paths,
         "components": {
-            "schemas": Map::from_iter(named),
+            "schemas": schemas.take_definitions(apply_transforms),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     })
@@ -38,7 +37,7 @@ fn template(route: &Route) -> String {
 
 /// A schema in the dialect of OpenAPI 3.0.
 fn written(mut schema: Schema, schemas: &mut SchemaGenerator) -> Value {
-    schemas.visitors_mut().for_each(|visitor| visitor.visit_schema(&mut schema));
+    schemas.transforms_mut().for_each(|transform| transform.transform(&mut schema));
     json!(schema)
 }
 
