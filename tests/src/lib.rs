@@ -31,9 +31,12 @@ pub use weir_launcher::{Process, TIMEOUT, files_below};
 pub fn weir() -> PathBuf {
     let program = std::env::current_exe().expect("the test has a path");
     let directory = program.parent().expect("a program lies in a directory");
-    // Tests lie in <profile>/deps.
-    let is_test = directory.ends_with("deps");
-    let binary = if is_test { directory.with_file_name("weir") } else { directory.join("weir") };
+    // Tests lie in <profile>/build/<package>/<hash>/out.
+    let build_directory = directory.ancestors().nth(3).filter(|ancestor| ancestor.ends_with("build"));
+    let binary = match build_directory {
+        Some(build) if directory.ends_with("out") => build.with_file_name("weir"),
+        _ => directory.join("weir"),
+    };
     assert!(binary.exists(), "{} is missing: build it with `cargo build -p weir-cli`", binary.display());
     binary
 }
