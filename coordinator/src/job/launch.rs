@@ -335,7 +335,7 @@ async fn fail_with(code: &'static str, meta: &JobMeta, reason: &str, context: &C
     let failure = failure::of_coordinator(code, ErrorDomain::User, message.clone(), now);
     let mut meta = meta.clone();
     for (kind, text) in [(EventKind::GivesUp, message.as_str()), (EventKind::Failed, "the job has ended")] {
-        let failure = Some(failure.clone()).filter(|_| kind == EventKind::GivesUp);
+        let failure = (kind == EventKind::GivesUp).then(|| failure.clone());
         meta.timeline.push(v1::JobEvent { at_unix_ms: now / 1000, failure, ..event(kind, text) });
     }
     let v1::JobGraph { name, config, .. } = v1::JobGraph::decode(meta.graph.clone()).unwrap_or_default();

@@ -71,7 +71,7 @@ impl Plans {
 
     /// The next attempt runs this job.
     pub(super) fn rescale(&mut self, job: Box<PreparedJob>) {
-        self.next = Some(job).filter(|_| !planted(planted::RESCALE_IGNORED));
+        self.next = (!planted(planted::RESCALE_IGNORED)).then_some(job);
     }
 
     /// Ends an interim plan, and puts a rescaled job in force. Returns the graph of that one.

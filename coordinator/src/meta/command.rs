@@ -148,7 +148,7 @@ pub(crate) fn metadata_after_end(job: JobMeta, state: JobState) -> Option<JobMet
     let conclusion = match state {
         JobState::Suspended => return Some(job),
         JobState::Failed if job.end.is_some() => {
-            return Some(job).filter(|_| !planted(planted::GIVEN_UP_END_FORGOTTEN));
+            return (!planted(planted::GIVEN_UP_END_FORGOTTEN)).then_some(job);
         }
         JobState::Finished => JobEnd::Published,
         _ => JobEnd::WithoutEnd,

@@ -81,8 +81,8 @@ fn health(record: &JobRecord) -> RunHealth {
     let checkpointed_at = record.history.last_completed().map_or(0, |last| last.triggered_at_unix_ms);
     RunHealth {
         running_since: running_since.filter(|_| record.state() == JobState::Running).map(|of| of.at_unix_ms),
-        checkpointed_at: Some(checkpointed_at)
-            .filter(|_| record.has_published && !record.retained.checkpoints.is_empty()),
+        checkpointed_at: (record.has_published && !record.retained.checkpoints.is_empty())
+            .then_some(checkpointed_at),
         failures: failures.map(in_words).collect(),
         stall: checkpoints_fail(record)
             .or(timeline.output_delay())

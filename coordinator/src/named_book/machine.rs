@@ -334,7 +334,7 @@ impl Book {
         }
         let Some(since) = health.running_since else { return Step::Watch };
         // One that has failed without a way back may heal, as after an outage.
-        let heals_at = Some(since + patience_ms).filter(|_| self.status(run.revision) == Status::Failed);
+        let heals_at = (self.status(run.revision) == Status::Failed).then_some(since + patience_ms);
         match run.checkpointed_at_unix_ms.map(|at| heals_at.unwrap_or(at + probation_ms)) {
             Some(_) if probation_ms == 0 && heals_at.is_none() => Step::Record(Event::ProbationPassed),
             Some(end) if health.checkpointed_at >= Some(end) => match health.stall {

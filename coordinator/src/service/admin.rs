@@ -172,7 +172,7 @@ impl JobService for AdminService {
         let Some(submission) = submission.filter(|_| !key.is_empty()) else {
             return Err(Status::invalid_argument("field 'key' or 'submission' is missing"));
         };
-        let key = Some(RequestKey::of(&key, &submission)).filter(|_| !planted(planted::SUBMITTED_TWICE));
+        let key = (!planted(planted::SUBMITTED_TWICE)).then_some(RequestKey::of(&key, &submission));
         self.submit(submission, client, key).await
     }
 

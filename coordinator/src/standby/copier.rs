@@ -188,7 +188,7 @@ impl<'s> Copier<'s> {
                 let (into, objects) =
                     (self.directory(OBJECTS), manifest.objects().into_values().cloned().collect());
                 self.inventory.fetch((&source, ""), &into, objects).await?;
-                self.source = Some(source).filter(|_| state.path != self.book.state.path);
+                self.source = (state.path != self.book.state.path).then_some(source);
                 (Some(state), Some(manifest))
             }
         };

@@ -23,12 +23,12 @@ impl Proxy {
         // The library ignores a proxy that it cannot parse.
         let is_usable = |url: &Url| {
             matches!(url.scheme(), "http" | "https")
-                && intercepts(&Matcher::builder().all(url.as_str()).build(), url) == Some(true)
+                && intercepts(&Matcher::builder().all(url.as_str()).build_lossy(), url) == Some(true)
         };
         let url = Url::parse(&address).ok().filter(is_usable).ok_or_else(wrong)?;
         let direct = get("NO_PROXY").or_else(|| get("no_proxy")).unwrap_or_default();
         let route = reqwest::Proxy::all(url.as_str()).map_err(|_| wrong())?;
-        let hosts = |list: &str| Hosts(Matcher::builder().all(url.as_str()).no(list).build());
+        let hosts = |list: &str| Hosts(Matcher::builder().all(url.as_str()).no(list).build_lossy());
         Ok(Some(Proxy {
             route: route.no_proxy(NoProxy::from_string(&direct)),
             host: url.host_str().unwrap_or_default().to_owned(),

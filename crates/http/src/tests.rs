@@ -56,8 +56,10 @@ impl Server {
         let certificate = |name| CertificateDer::from_pem_slice(&self.file(name)).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca")).unwrap();
+        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
         let clients = WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build().unwrap();
         let key = PrivateKeyDer::from_pem_slice(&self.file("key")).unwrap();
+        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
         let config = ServerConfig::builder().with_client_cert_verifier(clients);
         Arc::new(config.with_single_cert(vec![certificate("cert")], key).unwrap()).into()
     }

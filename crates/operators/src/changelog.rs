@@ -191,7 +191,7 @@ pub(crate) fn emit_changes(
     let (mut kinds, mut rows) = (Vec::with_capacity(batch.num_rows()), ByteSlices::default());
     let loses_deletions = planted(RETRACTION_LOST);
     kept.apply(batch, (applied, DiskLookup::Rows), |before, now, came| {
-        let cause = Some(came).filter(|_| now.is_none() && removals == Removals::All);
+        let cause = (now.is_none() && removals == Removals::All).then_some(came);
         let is_same = before == now && cause.is_none() && equal_rows == EqualRows::Dropped;
         if is_same || loses_deletions && now.is_none() {
             return;

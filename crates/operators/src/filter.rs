@@ -25,7 +25,7 @@ pub fn create(filter: &descriptor::Filter, context: &OperatorContext) -> Result<
         // If all versions of a row pass or none does, nothing has to be retracted.
         Changes::Upsert { keys, inserts } => {
             let (fixed, read) = (keys.fixed_columns(), &predicate.typed().columns);
-            Some(inserts).filter(|_| !read.iter().all(|column| fixed.contains(column.as_str())))
+            (!read.iter().all(|column| fixed.contains(column.as_str()))).then_some(inserts)
         }
         _ => None,
     };

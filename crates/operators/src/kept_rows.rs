@@ -135,7 +135,7 @@ impl KeptRows {
         *newest += 1;
         for ((row, id), bytes) in touched.into_iter().zip(&encoded) {
             let kind = kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(row as usize)));
-            let after = Some(bytes.data()).filter(|_| kind.is_none_or(ChangeKind::is_addition));
+            let after = kind.is_none_or(ChangeKind::is_addition).then_some(bytes.data());
             changed(rows.get(id), after, bytes.data());
             versions[id as usize] = *newest;
             // One that comes too late is not kept: it would be there until the next watermark, or checkpoint.

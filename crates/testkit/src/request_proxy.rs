@@ -81,7 +81,7 @@ async fn serve(mut client: TcpStream, server: SocketAddr, plan: Arc<Plan>) -> io
     let requests = async {
         let mut request = Vec::with_capacity(READ_BYTES);
         while from_client.read_buf(&mut request).await? > 0 {
-            let take = || plan.waiting.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+            let take = || plan.waiting.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
             if (plan.is_hit)(&request) && take() {
                 is_disturbed.store(true, SeqCst);
                 plan.disturbed.notify_one();

@@ -197,6 +197,7 @@ impl TlsFiles {
         contents: Contents,
         clock: &Arc<dyn TimeProvider>,
     ) -> Result<Credentials, TlsError> {
+        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let [certificate, key, authorities] = &contents;
         let chain = certificates(&self.certificate, certificate)?;

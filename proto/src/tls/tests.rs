@@ -266,6 +266,7 @@ async fn http_needs_no_certificate_and_tells_who_speaks_plainly() {
     let mut roots = rustls::RootCertStore::empty();
     let authority = rustls::pki_types::pem::PemObject::from_pem_file(testdata("ca.pem"));
     roots.add(authority.expect("a certificate")).expect("an authority");
+    #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider);
     let config =

@@ -66,7 +66,7 @@ impl User {
         world(|world| world.wanted.extend(coordinators));
         until("one leads", |world| !world.seen.leaders.is_empty()).await;
         world(|world| world.wanted.extend(workers));
-        world(|world| world.begun_at = Some(world.now).filter(|_| self.scenario.is_troubled_at_once));
+        world(|world| world.begun_at = self.scenario.is_troubled_at_once.then_some(world.now));
         if self.scenario.kind == Kind::Upgrades {
             return self.upgrades().await;
         } else if self.scenario.kind == Kind::Rebuilds {

@@ -257,7 +257,7 @@ fn by_slot(
     };
     let mut by_slot: BTreeMap<_, _> = slots.into_iter().map(|slot| (slot, Vec::new())).collect();
     for committable in committables {
-        let slot = Some(committable.subtask).filter(|_| slot_count > 0);
+        let slot = (slot_count > 0).then_some(committable.subtask);
         let needed = committable.subtask.0 + 1;
         let output = by_slot.get_mut(&slot).ok_or_else(|| {
             let message = format!(

@@ -459,7 +459,7 @@ impl NamedJobs {
         }
         let outcome = outcome(novelty, &book);
         book.apply(application, novelty);
-        turn.write(&book, Some(&declaration).filter(|_| novelty == Novelty::New)).await?;
+        turn.write(&book, (novelty == Novelty::New).then_some(&declaration)).await?;
         if is_first {
             self.drivers.add(&book.name);
         }

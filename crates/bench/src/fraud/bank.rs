@@ -213,7 +213,7 @@ impl Bank {
             if time >= self.days * DAY {
                 break;
             }
-            let city = Some(home).filter(|_| card.random.share() > 0.3);
+            let city = (card.random.share() > 0.3).then_some(home);
             let purchase = card.buy(time, city);
             if !self.troubles.is_night(time) {
                 history.transactions.push(purchase);

@@ -106,7 +106,7 @@ fn secret_options(script: &str) -> Vec<Range<usize>> {
     let value_after = |(at, _): (usize, &str)| {
         let (key, rest) = (script[..at].rsplit('\'').next()?, after_comments(&script[at + 1..]));
         // The problem may be that the `=` is missing. What stands between two texts is no key.
-        let rest = rest.strip_prefix('=').or(Some(rest).filter(|_| !key.contains(char::is_whitespace)))?;
+        let rest = rest.strip_prefix('=').or((!key.contains(char::is_whitespace)).then_some(rest))?;
         let rest = after_comments(rest).strip_prefix('\'')?;
         // A quote that is written twice belongs to the value.
         let mut quotes = rest.match_indices('\'').map(|(at, _)| at).peekable();

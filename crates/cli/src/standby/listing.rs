@@ -12,7 +12,7 @@ pub(super) fn status(status: &v1::StandbyStatus) -> String {
         Table::new(&[&[("NAMED JOB", Left), ("SITE", Left)], &figures[..], &[("REMARK", Left)]].concat());
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     for copy in &status.copies {
-        let of_state = |text: String| or_dash(Some(text).filter(|_| copy.checkpoint_id > 0));
+        let of_state = |text: String| or_dash((copy.checkpoint_id > 0).then_some(text));
         let remark = match copy.failure.lines().next() {
             Some(failure) => failure,
             None if copy.revision == 0 => "no copy yet",

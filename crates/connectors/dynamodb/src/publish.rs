@@ -42,7 +42,7 @@ impl Version {
     fn new(context: &CommitContext, cut: &CommittedCut, output: &Committable, piece: u64) -> Version {
         let run = format!("{:016x}", xxh3_64(format!("{}/{}", context.incarnation, context.sink).as_bytes()));
         // The output of a savepoint comes before all of this job's own.
-        let attempt = Some(cut.attempt).filter(|_| cut.incarnation == context.incarnation);
+        let attempt = (cut.incarnation == context.incarnation).then_some(cut.attempt);
         let (term, attempt) = attempt.map_or((0, 0), |token| (token.term, token.attempt.0.into()));
         let mut text = run.clone();
         for number in [term, attempt, output.checkpoint.0, output.sequence.into(), piece] {

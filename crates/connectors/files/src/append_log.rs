@@ -300,11 +300,11 @@ fn cut_off(file: &File, published: u64, (path, by): (&Path, Incarnation)) -> Res
 /// first row would continue the last line.
 fn end_last_line(file: &File, path: &Path) -> Result<u64> {
     let length = length(file, path)?;
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if length > 0 {
         file.read_exact_at(&mut last, length - 1).map_err(|error| sink_io("read", path, error))?;
     }
-    if last == [b'\n'] {
+    if last == *b"\n" {
         return Ok(length);
     }
     let written = file.write_all_at(b"\n", length).and_then(|()| file.sync_all());

@@ -186,6 +186,7 @@ async fn untrusted_certificate_is_a_refusal_at_once() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../testdata/tls");
     let certificate = CertificateDer::from_pem_file(directory.join("node.pem")).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(directory.join("node.key")).expect("a key");
+    #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
     let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.expect("they match")));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

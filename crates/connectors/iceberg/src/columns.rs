@@ -87,6 +87,8 @@ pub fn stored(field: &NestedField) -> Field {
             let entry = vec![stored(&of.key_field), stored(&of.value_field)];
             DataType::Map(Arc::new(Field::new_struct("key_value", entry, false)), false)
         }
+        // No type of Weir takes a variant; nothing fits an interval.
+        Type::Variant(_) => DataType::Duration(Microsecond),
     };
     let id = (PARQUET_FIELD_ID_META_KEY.to_owned(), field.id.to_string());
     Field::new(&field.name, of, !field.required).with_metadata([id].into())

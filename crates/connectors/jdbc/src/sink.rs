@@ -53,7 +53,7 @@ impl SinkSettings {
     fn read(settings: &Settings<'_>) -> Option<SinkSettings> {
         let (own, address) = (SINK.on(settings), Address::read(settings));
         _ = own.get::<bool>("ignore_refused_updates");
-        let slots = Some(own.value("slots")).filter(|_| own.value::<&str>("delivery") == "exactly_once");
+        let slots = (own.value::<&str>("delivery") == "exactly_once").then_some(own.value("slots"));
         let (flush_rows, flush_interval) = (own.value("flush_rows"), own.value("flush_interval"));
         let (key, retries, rejects) = (own.value("key"), own.value("retries"), own.value("rejects"));
         let (is_ordered, ignores_replacement) = (own.get("ordered"), own.value("ignore_replacement"));

@@ -292,7 +292,7 @@ fn keys_in_avro_name_the_rows_that_values_replace_and_tombstones_delete() {
         let of_keys = registry.register("in-key", &avro(&[("id", json!("int"))]));
         let of_values = registry.register("in-value", &avro(&[("name", json!("string"))]));
         let keys = [2, 4, 6, 8].map(|id| record(of_keys, &[id]));
-        let values = [b'a', b'b', b'c'].map(|name| record(of_values, &[2, name]));
+        let values = b"abc".map(|name| record(of_values, &[2, name]));
         let [one, two, three, four] = keys.each_ref().map(|key| Some(key.as_slice()));
         let [a, b, c] = values.each_ref().map(|value| Some(value.as_slice()));
         let wrong = Some(b"?".as_slice());

@@ -196,7 +196,7 @@ mod tests {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             let (format, not_null) = (WriteFormat::Json(Default::default()), names.iter().skip(2).cloned());
             let json = KeyFormat { format, field_names: names.clone(), not_null: not_null.collect() };
-            let keys = KeyEncoder::new(rows.schema_ref(), &names, Some(&json).filter(|_| names.len() > 1));
+            let keys = KeyEncoder::new(rows.schema_ref(), &names, (names.len() > 1).then_some(&json));
             let mut keys = crate::tests::tokio_run(keys).expect("they are there");
             keys.keys(&rows).expect("keys").iter().map(|key| key.map(<[u8]>::to_vec)).collect::<Vec<_>>()
         };

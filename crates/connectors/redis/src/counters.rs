@@ -77,7 +77,7 @@ impl Amount {
         match (self, other) {
             (Amount::Whole(one), Amount::Whole(two)) => one.checked_add(two).map(Amount::Whole),
             (Amount::Float(one), Amount::Float(two)) => {
-                Some(Amount::Float(one + two)).filter(|_| (one + two).is_finite())
+                (one + two).is_finite().then_some(Amount::Float(one + two))
             }
             _ => None,
         }

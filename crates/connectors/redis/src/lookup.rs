@@ -340,7 +340,9 @@ impl RedisTable {
             Value::Double(score) => self.object_of_java(score.to_string().as_bytes())?,
             Value::Array(words) if words.is_empty() => return Ok(None),
             Value::Map(fields) if fields.is_empty() => return Ok(None),
-            Value::Array(words) => self.object_of(words.chunks_exact(2).map(|pair| (&pair[0], &pair[1])))?,
+            Value::Array(words) => {
+                self.object_of(words.as_chunks::<2>().0.iter().map(|[name, value]| (name, value)))?
+            }
             Value::Map(fields) => self.object_of(fields.iter().map(|(name, value)| (name, value)))?,
             _ if self.stored == Stored::Score => return Err("it is no sorted set".to_owned()),
             _ if self.stored == Stored::Hash || self.field.is_some() => {

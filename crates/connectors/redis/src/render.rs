@@ -505,7 +505,7 @@ impl Rows<'_> {
     /// written again, the time since then has passed, measured in event time: an outage ends no life.
     fn life(&self, command: &Command, row: usize) -> Option<u64> {
         if !self.is_again || !command.is_kept() {
-            return Some(command.ttl_ms).filter(|_| !self.is_again);
+            return (!self.is_again).then_some(command.ttl_ms);
         }
         if command.ttl_ms == 0 {
             return Some(0);

@@ -56,7 +56,7 @@ fn of_wkt(text: &str) -> Result<Shape, String> {
             "POINT" => "(lon lat)",
             _ => "(lon lat, lon lat, ...)",
         };
-        format!("the WKT is not like {single} {form}: {}", reason.to_lowercase())
+        format!("the WKT is not like {single} {form}: {}", reason.to_string().to_lowercase())
     })?;
     if has_rest(text) {
         return Err(format!(

@@ -86,7 +86,7 @@ pub(super) const KERNELS: &[Kernel] = &[
         let parts: Vec<_> = (1..call.argument_count()).map(|index| call.text(index)).collect();
         let mut members = Vec::new();
         call.give_texts(|row, out| {
-            for pair in parts.chunks_exact(2) {
+            for pair in parts.as_chunks::<2>().0 {
                 let key = pair[0].get(row).ok_or("a key of an object is null")?;
                 members.extend(pair[1].get(row).or(for_null).map(|value| (key, value)));
             }

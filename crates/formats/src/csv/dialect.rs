@@ -13,7 +13,7 @@ use super::{CsvOptions, CsvSyntax, blank_lines};
 use crate::names::places_of;
 
 /// Delimiters that are tried if the job names none.
-pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Most records above a header.
 const TITLE_RECORDS_MAX: usize = 100;
 /// Records that show the decimal mark.

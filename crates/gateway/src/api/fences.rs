@@ -52,8 +52,7 @@ impl Fences {
             _ = book.add(fence);
         }
         for span in book.spans().filter(|span| (span.from..span.until).contains(&time_us)) {
-            let Some(area) = Some(span.rule).filter(|_| self.fences.len() < FENCES_MAX).and_then(area_of)
-            else {
+            let Some(area) = (self.fences.len() < FENCES_MAX).then_some(span.rule).and_then(area_of) else {
                 self.omitted_count += 1;
                 continue;
             };

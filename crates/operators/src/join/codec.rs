@@ -340,7 +340,7 @@ fn write_fixed<const WIDTH: usize>(slots: &mut [u8], values: &[u8], rows: impl R
 }
 
 fn read_fixed<const WIDTH: usize>(values: &mut [u8], rows: &[&[u8]], at: usize) {
-    for (value, row) in values.chunks_exact_mut(WIDTH).zip(rows) {
+    for (value, row) in values.as_chunks_mut::<WIDTH>().0.iter_mut().zip(rows) {
         value.copy_from_slice(&row[at..][..WIDTH]);
     }
 }

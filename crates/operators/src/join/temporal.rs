@@ -88,7 +88,7 @@ impl ReadyRows {
                 later = entries.from(entries.seek(key, is_replaced)).peekable();
             }
             while let Some((version, entry)) = later.next_if(|(_, version)| version.time <= row.time) {
-                valid = Some(version).filter(|_| entry.count != DELETION);
+                valid = (entry.count != DELETION).then_some(version);
             }
             self.rows.push((key, id, valid.is_some()));
             self.bytes += lefts.row(id).len();
@@ -315,7 +315,7 @@ impl Operator for TemporalJoin {
 
     fn wake_at(&self) -> Option<Duration> {
         let due = if self.is_on_arrival { Duration::ZERO } else { self.waiting_since? + self.max_wait? };
-        Some(due).filter(|_| self.left_time() > self.reached)
+        (self.left_time() > self.reached).then_some(due)
     }
 
     fn on_wake(&mut self, out: &mut dyn Output) -> Result<Progress> {

@@ -214,7 +214,7 @@ impl<'a> Decisions<'a> {
         let shadow_action = |found: &Difference| {
             let (row, shadow) = (found.row as usize, &self.running[found.shadow]);
             let others = self.fired_for(row).filter(|other| other.rule.id != shadow.rule.id);
-            let own = Some(shadow).filter(|_| self.outcomes[found.shadow].fired.value(row));
+            let own = self.outcomes[found.shadow].fired.value(row).then_some(shadow);
             &self.actions[others.chain(own).map(|running| running.severity).max().unwrap_or(0)]
         };
         let pairs: Vec<(u32, usize)> = differences.iter().map(|found| (found.row, found.shadow)).collect();

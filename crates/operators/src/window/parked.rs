@@ -323,7 +323,7 @@ impl ParkedSessions {
         let Some(index) = &self.index else { return Ok(Vec::new()) };
         let found = index.get(&index_keys)?;
         let mut wanted: BTreeMap<u32, Vec<RowKey>> = BTreeMap::new();
-        for bytes in found.iter().flatten().flat_map(|value| value.chunks_exact(SessionRef::BYTES)) {
+        for bytes in found.iter().flatten().flat_map(|value| value.as_chunks::<{ SessionRef::BYTES }>().0) {
             let SessionRef { part, end, id } = SessionRef::read(bytes)?;
             let key = row_key(end, id);
             if self.parts.get_mut(&part).is_some_and(|part| part.take(&key, id)) {

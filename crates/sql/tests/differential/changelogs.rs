@@ -39,7 +39,7 @@ fn draw(seed: u64, needs: Needs) -> Tables {
             row.ts = dice.pick(&[row.ts, row.ts, row.ts - 2, row.ts - 5, before, before]);
             times.insert(row.numbers[0], row.ts);
         }
-        row.numbers[1] = Some(row.ts + 100).filter(|_| arrival.table != CHANGELOG || !dice.one_in(5));
+        row.numbers[1] = (arrival.table != CHANGELOG || !dice.one_in(5)).then_some(row.ts + 100);
     }
     // `c` has got the rows of `t0`, so it ends last.
     tables.arrivals.sort_by_key(|arrival| arrival.table == CHANGELOG && arrival.row.is_none());

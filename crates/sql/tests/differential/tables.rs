@@ -126,7 +126,10 @@ impl Tables {
 
 fn draw_row(dice: &mut Dice, key_max: i64, ts: i64) -> Row {
     let ranges = [(0, key_max), (-1, 4), (0, 2)];
-    let numbers = ranges.map(|(least, most)| Some(dice.between(least, most)).filter(|_| !dice.one_in(6)));
+    let numbers = ranges.map(|(least, most)| {
+        let number = dice.between(least, most);
+        (!dice.one_in(6)).then_some(number)
+    });
     let s = dice.pick(&[None, Some("a"), Some("a"), Some("b"), Some("b"), Some("ab")]);
     Row { kind: ChangeKind::Insert, numbers, s, ts }
 }

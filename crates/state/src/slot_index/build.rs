@@ -56,7 +56,7 @@ impl RegionMarks {
             at += 1;
             free = !*self.used.get(at)?;
         }
-        self.used[at] |= free & free.wrapping_neg();
+        self.used[at] |= free.isolate_lowest_one();
         Some(at * 64 + free.trailing_zeros() as usize)
     }
 }

@@ -245,7 +245,7 @@ impl Attempt {
             token: Some(self.token.clone()),
             task: Some(task.id),
             metrics: Some(v1::TaskMetrics { idle_ms: beat * 250, operators, ..Default::default() }),
-            alignment: Some(alignment).filter(|_| !task.splits.is_empty()),
+            alignment: (!task.splits.is_empty()).then_some(alignment),
         }
     }
 
