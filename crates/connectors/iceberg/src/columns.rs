@@ -222,6 +222,9 @@ impl Wanted {
                 let pair = StructType::new(vec![Arc::clone(&of.key_field), Arc::clone(&of.value_field)]);
                 vec![Wanted::by_id(entry, &NestedField::required(column.id, name, pair.into()), mapped)?]
             }
+            (Type::Variant(_), _) => {
+                return Err(format!("has '{name}' as a variant, which Weir cannot read: leave it out"));
+            }
             (of, declared) => {
                 return Err(format!("has '{name}' as {of}: declare that, not {}", data_type::name(declared)));
             }
@@ -372,5 +375,28 @@ impl Conversion {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
             .map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variant_is_refused_only_where_it_is_read() {
+        let table = json!({"type": "struct", "fields": [
+            {"id": 1, "name": "plate", "required": false, "type": "string"},
+            {"id": 2, "name": "extras", "required": false, "type": "variant"},
+        ]});
+        let table: StructType = serde_json::from_value(table).unwrap();
+        let read = |name: &str| {
+            let declared = Arc::new(Schema::new(vec![Field::new(name, DataType::Utf8, true)]));
+            Conversion::from_table(&table, &declared, &MappedNames::new()).err()
+        };
+        assert_eq!(read("plate"), None);
+        assert_eq!(
+            read("extras").unwrap(),
+            "has 'extras' as a variant, which Weir cannot read: leave it out"
+        );
     }
 }
