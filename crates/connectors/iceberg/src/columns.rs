@@ -87,8 +87,6 @@ pub fn stored(field: &NestedField) -> Field {
             let entry = vec![stored(&of.key_field), stored(&of.value_field)];
             DataType::Map(Arc::new(Field::new_struct("key_value", entry, false)), false)
         }
-        // No type of Weir takes a variant; nothing fits an interval.
-        Type::Variant(_) => DataType::Duration(Microsecond),
     };
     let id = (PARQUET_FIELD_ID_META_KEY.to_owned(), field.id.to_string());
     Field::new(&field.name, of, !field.required).with_metadata([id].into())
@@ -221,9 +219,6 @@ impl Wanted {
             (Type::Map(of), DataType::List(entry)) => {
                 let pair = StructType::new(vec![Arc::clone(&of.key_field), Arc::clone(&of.value_field)]);
                 vec![Wanted::by_id(entry, &NestedField::required(column.id, name, pair.into()), mapped)?]
-            }
-            (Type::Variant(_), _) => {
-                return Err(format!("has '{name}' as a variant, which Weir cannot read: leave it out"));
             }
             (of, declared) => {
                 return Err(format!("has '{name}' as {of}: declare that, not {}", data_type::name(declared)));
@@ -375,28 +370,5 @@ impl Conversion {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
             .map_err(|error| error.to_string())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn variant_is_refused_only_where_it_is_read() {
-        let table = json!({"type": "struct", "fields": [
-            {"id": 1, "name": "plate", "required": false, "type": "string"},
-            {"id": 2, "name": "extras", "required": false, "type": "variant"},
-        ]});
-        let table: StructType = serde_json::from_value(table).unwrap();
-        let read = |name: &str| {
-            let declared = Arc::new(Schema::new(vec![Field::new(name, DataType::Utf8, true)]));
-            Conversion::from_table(&table, &declared, &MappedNames::new()).err()
-        };
-        assert_eq!(read("plate"), None);
-        assert_eq!(
-            read("extras").unwrap(),
-            "has 'extras' as a variant, which Weir cannot read: leave it out"
-        );
     }
 }

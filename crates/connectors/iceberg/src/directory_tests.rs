@@ -217,3 +217,20 @@ async fn table_in_a_directory_is_created_without_a_metadata_path() {
     assert_eq!(table.load().await.property("write.metadata.path"), None);
     assert_eq!(table.rows(N).await, ["7"]);
 }
+
+/// The specification has defaults only from format version 3, but some writers add them to older tables.
+#[tokio::test(flavor = "multi_thread")]
+async fn default_of_one_column_leaves_the_others_readable() {
+    let (directory, table) = in_directory();
+    table.job(1, &schema(N)).await.commit("7").await;
+    let file = |name: &str| directory.path().join("db/t/metadata").join(name);
+    let hint = std::fs::read_to_string(file("version-hint.text")).unwrap();
+    let newest = file(&format!("v{}.metadata.json", hint.trim()));
+    let mut metadata: serde_json::Value = serde_json::from_slice(&std::fs::read(&newest).unwrap()).unwrap();
+    let added = json!({"id": 2, "name": "depot", "required": false, "type": "int", "initial-default": 1});
+    metadata["schemas"][0]["fields"].as_array_mut().unwrap().push(added);
+    metadata["last-column-id"] = json!(2);
+    std::fs::write(&newest, metadata.to_string()).unwrap();
+
+    assert_eq!(table.rows(N).await, ["7"]);
+}

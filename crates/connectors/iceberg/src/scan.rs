@@ -10,9 +10,9 @@ use std::sync::Arc;
 use arrow_schema::SchemaRef;
 use futures::lock::Mutex;
 use iceberg::spec::{
-    DataContentType, DataFile, DataFileFormat, Datum, Literal, Manifest, ManifestContentType,
-    ManifestEntryRef, ManifestFile, ManifestStatus, MappedField, NameMapping, PrimitiveLiteral, Schema,
-    Struct, TableProperties, Transform,
+    DEFAULT_SCHEMA_NAME_MAPPING, DataContentType, DataFile, DataFileFormat, Datum, Literal, Manifest,
+    ManifestContentType, ManifestEntryRef, ManifestFile, ManifestStatus, MappedField, NameMapping,
+    PrimitiveLiteral, Schema, Struct, Transform,
 };
 use serde::{Deserialize, Serialize};
 use weir_connector_kit::pruning::NeededPartitions;
@@ -377,10 +377,10 @@ pub fn mapped_names(table: &Table) -> Result<MappedNames> {
         names.extend(field.field_id().map(|id| (id, field.names().to_vec())));
         field.fields().iter().for_each(|field| note(field, names));
     }
-    let property = TableProperties::PROPERTY_DEFAULT_NAME_MAPPING;
-    let mapping = table.property(property).unwrap_or("[]");
-    let mapping: NameMapping = serde_json::from_str(mapping)
-        .map_err(|error| table.name.refused(format!("has a '{property}' that is none")).because(error))?;
+    let mapping = table.property(DEFAULT_SCHEMA_NAME_MAPPING).unwrap_or("[]");
+    let mapping: NameMapping = serde_json::from_str(mapping).map_err(|error| {
+        table.name.refused(format!("has a '{DEFAULT_SCHEMA_NAME_MAPPING}' that is none")).because(error)
+    })?;
     let mut names = MappedNames::new();
     mapping.fields().iter().for_each(|field| note(field, &mut names));
     Ok(names)

@@ -264,7 +264,7 @@ impl NewSnapshot {
             let file = memory.new_output(&path)?.writer().await?;
             let mut writer = ManifestListWriter::v2(file, id, parent, sequence);
             writer.add_manifests(manifests.into_iter())?;
-            writer.close().await.map(|_| path)
+            writer.close().await.map(|()| path)
         });
         let list = list.await?;
         if !self.spent.is_empty() && !table.is_in_table_bucket() {

@@ -226,8 +226,6 @@ fn sql_type(of: &Type) -> SqlType {
         Type::Map(of) => {
             SqlType::map(&sql_type(&of.key_field.field_type), &sql_type(&of.value_field.field_type))
         }
-        // Only a query that reads such a column is refused.
-        Type::Variant(_) => SqlType::String,
         Type::Primitive(of) => match of {
             PrimitiveType::Boolean => SqlType::Boolean,
             PrimitiveType::Int => SqlType::Int,
