@@ -45,6 +45,7 @@ const PAUSE_MS: (u64, u64) = (20, 1000);
 /// **Units**: bytes; the default of a worker when absent.
 pub fn prepare(memory_bytes: Option<u64>) {
     let memory_bytes = memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes);
+    system::release_small_ranges();
     if memory_bytes < OWN_HEAPS_FROM {
         system::share_one_heap();
     } else if memory_bytes >= SPARE_PAGES_FROM {
@@ -100,25 +101,30 @@ pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "the allocators and the kernel are called through C")]
 mod system {
-    use std::ffi::{c_int, c_long};
+    use std::ffi::c_long;
 
-    // It links the library that has `mi_collect`.
-    use mimalloc as _;
-
-    unsafe extern "C" {
-        fn mi_collect(force: bool);
-        fn mi_option_get(option: c_int) -> c_long;
-        fn mi_option_set(option: c_int, value: c_long);
-    }
+    use mimalloc::sys::{
+        mi_collect, mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_get, mi_option_purge_delay,
+        mi_option_set, mi_option_set_default,
+    };
 
     const UNUSED: libc::c_ulong = 0;
-    /// `mi_option_purge_delay` in `mimalloc.h`.
-    const PURGE_DELAY: c_int = 15;
+    /// The value of `mi_option_allow_thp` with which a huge page is split to release a part of it.
+    const SPLIT_HUGE_PAGES: c_long = 1;
+
+    /// By itself, mimalloc releases only whole huge pages, and waits four times its delay for that.
+    pub(super) fn release_small_ranges() {
+        // SAFETY: each stores one aligned word, which other threads only read. Either value will do.
+        unsafe {
+            mi_option_set_default(mi_option_allow_thp, SPLIT_HUGE_PAGES);
+            mi_option_set_default(mi_option_arena_purge_mult, 1);
+        }
+    }
 
     /// For how long mimalloc keeps freed pages.
     pub(super) fn release_delay_ms() -> c_long {
         // SAFETY: it reads a number.
-        unsafe { mi_option_get(PURGE_DELAY) }
+        unsafe { mi_option_get(mi_option_purge_delay) }
     }
 
     pub(super) fn set_release_delay_ms(delay_ms: c_long) {
@@ -126,7 +132,7 @@ mod system {
             // Without a delay mimalloc no longer looks for pages that wait.
             release_free_pages();
             // SAFETY: it stores one aligned word, which other threads only read. Either value will do.
-            unsafe { mi_option_set(PURGE_DELAY, delay_ms) };
+            unsafe { mi_option_set(mi_option_purge_delay, delay_ms) };
         }
     }
 
@@ -176,6 +182,8 @@ mod system {
 
     pub(super) fn allow_huge_pages(_is_allowed: bool) {}
 
+    pub(super) fn release_small_ranges() {}
+
     pub(super) fn share_one_heap() {}
 
     pub(super) fn keep_spare_pages() {}
@@ -201,6 +209,30 @@ mod tests {
         assert!(is_released(system::release_free_pages));
         system::set_release_delay_ms(0);
         assert!(is_released(|| ()));
+    }
+
+    #[test]
+    fn freed_pages_between_live_blocks_go_back_to_the_system() {
+        const BLOCK_COUNT: usize = 1024;
+        const KEPT_ONE_IN: usize = 32;
+        super::prepare(Some(256 << 20));
+        let layout = Layout::from_size_align(64 << 10, 4096).expect("a small alignment");
+        // SAFETY: each block is written before it is freed; `mincore` only looks at its addresses.
+        let resident_count = unsafe {
+            let blocks = [(); BLOCK_COUNT].map(|()| mimalloc::MiMalloc.alloc(layout));
+            blocks.iter().for_each(|block| block.write_bytes(1, layout.size()));
+            for (_, block) in blocks.iter().enumerate().filter(|(index, _)| index % KEPT_ONE_IN != 0) {
+                mimalloc::MiMalloc.dealloc(*block, layout);
+            }
+            system::release_free_pages();
+            let is_resident = |block: &&*mut u8| {
+                let mut first_page = 0u8;
+                assert_eq!(libc::mincore(block.cast(), 1, &raw mut first_page), 0);
+                first_page & 1 == 1
+            };
+            blocks.iter().filter(is_resident).count()
+        };
+        assert!(resident_count < BLOCK_COUNT / 2, "{resident_count} blocks are resident");
     }
 
     #[test]
