@@ -52,6 +52,12 @@ class Signatures(unittest.TestCase):
         self.assertEqual(types(f), ([*parameters, "DECIMAL(38, 18)"], ["f0 ROW<`city` STRING, `minutes` INT>"]))
         self.assertEqual((f.signature.required_count, f.signature.is_variadic), (5, True))
 
+    def test_annotation_may_name_what_only_type_checkers_import(self):
+        annotation = "Unimported" if sys.version_info >= (3, 14) else "'Unimported'"
+        names = {}
+        exec(f"def f(a: {annotation}, b: int) -> int: ...", names)  # noqa: S102
+        self.assertEqual(types(udf(names["f"])), (["ANY", "BIGINT"], ["f0 BIGINT"]))
+
     def test_names_win_over_annotations(self):
         def f(a: int) -> int: ...
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
 from weir._sql_types import SqlType, parse
-from weir.functions import Function, FuncType, TypeNames, _WithSetup
+from weir.functions import Function, FuncType, TypeNames, _signature_of, _WithSetup
 
 T = TypeVar("T")
 A = TypeVar("A")
@@ -111,7 +111,7 @@ class Aggregate(Function[..., Any]):
 
     def _annotated_result(self, annotation: Any) -> SqlType:
         if self.steps is not None:
-            annotation = inspect.signature(self.steps.get_value).return_annotation
+            annotation = _signature_of(self.steps.get_value).return_annotation
         return super()._annotated_result(annotation)
 
     def __call__(self, *columns: Any) -> Any:

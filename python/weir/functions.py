@@ -20,6 +20,15 @@ FuncType = Literal["general", "arrow", "pandas"]
 TypeNames = str | Sequence[str] | None
 
 
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """From Python 3.14, an annotation without quotes may name a class that only type checkers import."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
 class _WithSetup:
     eval: Callable[..., Any]
 
@@ -97,7 +106,7 @@ class Function(Generic[P, R]):
     def signature(self) -> Signature:
         """Read on demand, because annotations may name classes that are defined after the function."""
         try:
-            declared = inspect.signature(self.func)
+            declared = _signature_of(self.func)
         except ValueError:
             # Some built-in functions do not tell.
             declared = inspect.signature(lambda *arguments: None)
