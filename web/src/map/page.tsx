@@ -1,6 +1,6 @@
 // The map of a live sink, with its legend, the job's fences, the selected row, the rows in view, and the other live sinks as lists.
 import type { JSX } from "preact";
-import { useContext, useEffect, useRef, useState } from "preact/hooks";
+import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { may, type Fences, type Job, type LiveRow, type LiveRows, type LiveSink } from "../api";
 import { count, plural, sentence } from "../format";
 import { AHEAD, told, useLiveRows } from "../job/records";
@@ -83,7 +83,8 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
   const [selected, setSelected] = useState<string | null>(null);
   const sought = useRef<string[] | null>(null);
 
-  useEffect(() => {
+  // A plain effect is cleaned up after the next page is drawn, and its timer could still change that page's address.
+  useLayoutEffect(() => {
     const [base, vehicles, ring] = element.current!.children as unknown as [HTMLCanvasElement, HTMLCanvasElement, HTMLElement];
     let [resting, firstAt] = [0, 0];
     const moved = (): void => {
