@@ -27,6 +27,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      - uses: mamba-org/setup-micromamba@v2
       - run: make dist
       - uses: actions/upload-artifact@v4
         with:
