@@ -206,6 +206,7 @@ mod tests {
 
     #[test]
     fn freed_pages_go_back_to_the_system() {
+        system::release_small_ranges();
         assert!(is_released(system::release_free_pages));
         system::set_release_delay_ms(0);
         assert!(is_released(|| ()));

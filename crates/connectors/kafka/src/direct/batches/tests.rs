@@ -169,6 +169,8 @@ fn check_frames(info: &FrameInfo, start: &[u8]) {
     let framed = |bytes: &[u8]| {
         let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(info.clone(), Vec::new());
         lz4.write_all(bytes).expect("in memory");
+        // Otherwise a frame of one block would state its size, which Kafka's producers leave out.
+        lz4.flush().expect("in memory");
         lz4.finish().expect("in memory")
     };
     // Blocks of noise are stored as they are.
