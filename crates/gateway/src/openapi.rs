@@ -1,6 +1,7 @@
 //! Makes the OpenAPI document from the table of routes (pure).
 
 use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Value, json};
 use weir_proto::v1::TokenRole as Role;
@@ -9,7 +10,8 @@ use crate::error::ApiError;
 use crate::route::{Route, groups, has_body};
 
 pub(crate) fn document() -> Value {
-    let mut schemas = SchemaSettings::openapi3().into_generator();
+    let settings = SchemaSettings::openapi3().with_transform(RecursiveTransform(mark_reference_nullable));
+    let mut schemas = settings.into_generator();
     let mut paths = json!({});
     for group in groups() {
         for route in &group.routes {
@@ -33,6 +35,19 @@ pub(crate) fn document() -> Value {
 /// The path of a route. OpenAPI has no mark for a parameter that takes several segments.
 fn template(route: &Route) -> String {
     route.path.replace("{*", "{")
+}
+
+/// The library writes an optional message as a choice between it and null. Generators of clients would give
+/// such a field a union type instead of the message's.
+fn mark_reference_nullable(schema: &mut Schema) {
+    let choices = schema.get("anyOf").and_then(Value::as_array).map(Vec::as_slice);
+    let Some([reference, other]) = choices else { return };
+    if other["enum"] == json!([null]) {
+        let references = json!([reference]);
+        schema.remove("anyOf");
+        schema.insert("allOf".to_owned(), references);
+        schema.insert("nullable".to_owned(), true.into());
+    }
 }
 
 /// A schema in the dialect of OpenAPI 3.0.
@@ -81,4 +96,18 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     }
     operation["parameters"] = parameters.into();
     operation
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn optional_message_is_a_nullable_reference() {
+        let document = document();
+        let summary = &document["components"]["schemas"]["JobDetails"]["properties"]["summary"];
+        assert_eq!(summary["allOf"], json!([{"$ref": "#/components/schemas/JobSummary"}]));
+        assert_eq!(summary["nullable"], true);
+        assert!(!document.to_string().contains("anyOf"));
+    }
 }
