@@ -146,8 +146,10 @@ fn flinks_command_line_sql_client_and_jdbc_driver_work() {
     let (address, own) =
         (ui(&cluster.coordinators[0]).replace("http://", ""), home.path().display().to_string());
     std::fs::write(home.path().join("config.yaml"), "parallelism.default: 1\n").expect("is written");
+    // On Java 25, Flink's SQL client does not start without Hadoop.
+    let java21 = script("services", &["install", "java21"]);
     let java = |class_path: &str, arguments: &[&str]| {
-        let mut java = Command::new("java");
+        let mut java = Command::new(&java21);
         java.args(["-XX:TieredStopAtLevel=1", &format!("-Duser.home={own}"), "-cp", class_path])
             .args(arguments);
         java.env("FLINK_CONF_DIR", &own)
