@@ -284,6 +284,21 @@ class ProgramTest(WithDirectory):
         """)
         self.assertEqual(printed, ["unread", "[{'a': 1}, None]", "[5, 6]"])
 
+    def test_annotations_may_name_what_only_type_checkers_import(self):
+        annotation = "Unimported" if sys.version_info >= (3, 14) else "'Unimported'"
+        printed = self.output_of(f"""
+            def doubled(number: {annotation}):
+                return 2 * number
+
+            class Increment(MapFunction):
+                def map(self, number: {annotation}):
+                    return number + 1
+
+            env.from_collection([20]).map(Increment()).map(doubled).print()
+            env.execute()
+        """)
+        self.assertEqual(printed, ["42"])
+
     def test_a_directory_without_init_travels_with_a_submitted_job(self):
         (self.directory / "parts").mkdir()
         (self.directory / "parts" / "words.py").write_text("def shout(word):\n    return word.upper()\n")

@@ -7,14 +7,14 @@ import pickle
 from types import CodeType, ModuleType
 from typing import Any
 
-import cloudpickle
+from pyflink._runtime.pickling import CodePickler
 
 
 def frozen(step: dict[str, Any]) -> dict[str, Any]:
     """A deep copy, with the variables that its functions refer to. Classes are shared, as records name them."""
     shared: list[Any] = []
 
-    class Writer(cloudpickle.Pickler):  # type: ignore[misc]
+    class Writer(CodePickler):
         def persistent_id(self, value: Any) -> int | None:
             if not isinstance(value, type | CodeType | ModuleType):
                 return None

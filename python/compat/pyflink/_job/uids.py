@@ -22,9 +22,8 @@ from itertools import groupby
 from types import CodeType, FunctionType, MethodType
 from typing import Any, TypeVar
 
-import cloudpickle
-
 from pyflink._job.graph import Call, Node, Operator, Statement, Stream
+from pyflink._runtime.pickling import dump_code
 from pyflink.util.exceptions import JavaException
 
 _STATELESS_OPERATORS = ("project", "filter", "union", "watermark")
@@ -279,5 +278,5 @@ _MARKS: list[Callable[[Node], str]] = [
     lambda node: _described(_content(node)),
     lambda node: str([_described(_content(step)) for step in _way_to(node)]),
     # Steps that agree even in this do the same, so either may have the other's state.
-    lambda node: hashlib.sha256(cloudpickle.dumps([_content(step) for step in (node, *_way_to(node))])).hexdigest(),
+    lambda node: hashlib.sha256(dump_code([_content(step) for step in (node, *_way_to(node))])).hexdigest(),
 ]

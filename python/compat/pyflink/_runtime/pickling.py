@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import io
 import pickle
-from types import CodeType
+import sys
+from types import CodeType, FunctionType
 from typing import Any
 
 import cloudpickle
@@ -62,7 +63,28 @@ def class_name(of: type) -> str:
     return _active.names.get(of) or f"{of.__module__}.{of.__qualname__}"
 
 
-class _ProgramPickler(cloudpickle.Pickler):  # type: ignore[misc]
+class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """From Python 3.14, an annotation without quotes may name a class that only type checkers import."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if sys.version_info >= (3, 14) and isinstance(value, FunctionType):
+            import annotationlib
+
+            try:
+                annotationlib.get_annotations(value)
+            except NameError:
+                # cloudpickle would evaluate them too.
+                value.__annotations__ = annotationlib.get_annotations(value, format=annotationlib.Format.STRING)
+        return super().reducer_override(value)
+
+
+def dump_code(value: Any) -> bytes:
+    file = io.BytesIO()
+    CodePickler(file).dump(value)
+    return file.getvalue()
+
+
+class _ProgramPickler(CodePickler):
     classes = _recorded
 
     def reducer_override(self, value: Any) -> Any:
@@ -113,7 +135,7 @@ def load_program(payload: bytes) -> tuple[dict[str, Any], Classes]:
     return unpickler.load(), Classes(unpickler.load())
 
 
-class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
+class _ValuePickler(CodePickler):
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type) and value in _active.names:
             return find_class, (_active.names[value],)
