@@ -58,6 +58,15 @@ class Signatures(unittest.TestCase):
         exec(f"def f(a: {annotation}, b: int) -> int: ...", names)  # noqa: S102
         self.assertEqual(types(udf(names["f"])), (["ANY", "BIGINT"], ["f0 BIGINT"]))
 
+    def test_annotation_that_only_type_checkers_can_evaluate_takes_any_value(self):
+        @dataclasses.dataclass
+        class Parcel:
+            weight: "Unimported"  # noqa: F821
+
+        def f(a: "os.unimported.Name", b: "Decimal[int]", c: Parcel) -> int: ...
+
+        self.assertEqual(types(udf(f)), (["ANY", "ANY", "ANY"], ["f0 BIGINT"]))
+
     def test_names_win_over_annotations(self):
         def f(a: int) -> int: ...
 

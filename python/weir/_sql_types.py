@@ -191,6 +191,10 @@ def of_annotation(annotation: Any, depth: int = 0) -> SqlType | None:
         fields = getattr(annotation, "_fields", ())
     if not fields:
         return _CLASSES.get(annotation)
-    hints = typing.get_type_hints(annotation, include_extras=True)
+    try:
+        hints = typing.get_type_hints(annotation, include_extras=True)
+    except (NameError, AttributeError, TypeError):
+        # The type of a field is imported, or generic, only for type checkers.
+        return None
     row = nested("ROW", [hints.get(name) for name in fields])
     return row and dataclasses.replace(row, names=fields, row_class=annotation)

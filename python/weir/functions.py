@@ -139,8 +139,8 @@ class Function(Generic[P, R]):
         module = sys.modules.get(getattr(self.func, "__module__", ""))
         try:
             return typing.get_type_hints(holder, vars(module) if module else {}, include_extras=True)["it"]
-        except NameError:
-            # It is imported only for type checkers.
+        except (NameError, AttributeError, TypeError):
+            # It is imported, or generic, only for type checkers.
             return None
 
     def _annotated_result(self, annotation: Any) -> SqlType:
