@@ -133,12 +133,16 @@ fn run_unit_tests(python: &str, module: &str) {
     );
 }
 
-/// The other tests use the version in `.python-version`.
-fn run_unit_tests_on(version: &str) {
+/// A Python of this version with one library. The other tests use the version in `.python-version`.
+fn interpreter_with(library: &str, version: &str) -> String {
     let python = output_of(Command::new(root().join("scripts/python-interpreter")).arg(version));
     let mut install = Command::new(root().join("scripts/python-tools"));
-    install.env("TOOLS_PYTHON", python).args([&format!("pyarrow-on-{version}"), "pyarrow"]);
-    let python = format!("{}/bin/python", output_of(&mut install));
+    install.env("TOOLS_PYTHON", python).args([&format!("{library}-on-{version}"), library]);
+    format!("{}/bin/python", output_of(&mut install))
+}
+
+fn run_unit_tests_on(version: &str) {
+    let python = interpreter_with("pyarrow", version);
     for module in UNIT_TESTS {
         run_unit_tests(&python, module);
     }
@@ -154,6 +158,12 @@ fn package_passes_its_tests() {
 #[test]
 fn package_passes_its_tests_on_the_newest_python() {
     run_unit_tests_on("3.15");
+}
+
+#[test]
+fn programs_are_pickled_on_the_newest_python() {
+    let mut python = Command::new(interpreter_with("cloudpickle", "3.15"));
+    output_of(python.arg("-B").arg(root().join("python/compat/tests/test_code_pickler.py")));
 }
 
 #[test]

@@ -7,7 +7,7 @@ import pickle
 from types import CodeType, ModuleType
 from typing import Any
 
-from pyflink._runtime.pickling import CodePickler
+from pyflink._runtime.code_pickler import CodePickler
 
 
 def frozen(step: dict[str, Any]) -> dict[str, Any]:

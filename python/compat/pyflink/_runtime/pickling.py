@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import io
 import pickle
-import sys
-from types import CodeType, FunctionType
+from types import CodeType
 from typing import Any
 
-import cloudpickle
+from pyflink._runtime.code_pickler import CodePickler, is_whole_class
 
 _PROTOCOL = 5
 # Values of these types cannot change, and refer to no class.
@@ -63,28 +62,25 @@ def class_name(of: type) -> str:
     return _active.names.get(of) or f"{of.__module__}.{of.__qualname__}"
 
 
-class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """From Python 3.14, an annotation without quotes may name a class that only type checkers import."""
-
+class _RepeatablePickler(CodePickler):
     def reducer_override(self, value: Any) -> Any:
-        if sys.version_info >= (3, 14) and isinstance(value, FunctionType):
-            import annotationlib
-
-            try:
-                annotationlib.get_annotations(value)
-            except NameError:
-                # cloudpickle would evaluate them too.
-                value.__annotations__ = annotationlib.get_annotations(value, format=annotationlib.Format.STRING)
-        return super().reducer_override(value)
+        reduced = super().reducer_override(value)
+        if not is_whole_class(value, reduced):
+            return reduced
+        # The last argument but one is a random id. With it, the stages of a child would share the class, and loading
+        # one would reset the attributes and globals that another has set in `open`.
+        make, arguments, *rest = reduced
+        return (make, (*arguments[:-2], None, arguments[-1]), *rest)
 
 
 def dump_code(value: Any) -> bytes:
+    """Gives the same bytes in each run of a program."""
     file = io.BytesIO()
-    CodePickler(file).dump(value)
+    _RepeatablePickler(file).dump(value)
     return file.getvalue()
 
 
-class _ProgramPickler(CodePickler):
+class _ProgramPickler(_RepeatablePickler):
     classes = _recorded
 
     def reducer_override(self, value: Any) -> Any:
@@ -96,14 +92,9 @@ class _ProgramPickler(CodePickler):
             )
             return make, tuple(named)
         reduced = super().reducer_override(value)
-        # Only the reduction of a whole class has a state.
-        if not isinstance(value, type) or reduced is NotImplemented or len(reduced) == 2:
-            return reduced
-        self.classes.add(value)
-        # The last argument but one is a random id. With it, the stages of a child would share the class, and loading
-        # one would reset the attributes and globals that another has set in `open`.
-        make, arguments, *rest = reduced
-        return (make, (*arguments[:-2], None, arguments[-1]), *rest)
+        if is_whole_class(value, reduced):
+            self.classes.add(value)
+        return reduced
 
 
 def dump_program(program: dict[str, Any]) -> bytes:
