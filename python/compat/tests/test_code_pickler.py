@@ -74,6 +74,33 @@ class CodePicklerTest(unittest.TestCase):
     def test_an_annotation_may_name_an_alias_of_the_program(self):
         self.assertEqual(result_of("type Tree = int | list[Tree]\ndef step(tree: Tree): return tree"), "1")
 
+    def test_a_class_may_name_the_declared_types_of_the_program(self):
+        source = """
+            Plate = typing.NewType("Plate", str)
+            Parameters = typing.ParamSpec("Parameters")
+            Columns = typing.TypeVarTuple("Columns")
+
+            class Truck:
+                plate: Plate
+                callback: typing.Callable[Parameters, int]
+                row: tuple[*Columns]
+
+            def step(number):
+                return Truck.__annotations__["plate"].__supertype__, Plate(number)
+        """
+        self.assertEqual(result_of(source), "(<class 'str'>, 1)")
+
+    def test_a_forward_reference_keeps_its_module(self):
+        source = """
+            class Payment:
+                price: typing.ForwardRef("Decimal", module="decimal")
+
+            def step(number):
+                import decimal
+                return repr(typing.get_type_hints(Payment)["price"](number))
+        """
+        self.assertEqual(result_of(source), "Decimal('1')")
+
     def test_a_class_has_the_same_bytes_in_each_run(self):
         source = "class Limit: most = 5\nstep = Limit()"
         self.assertEqual(output_of(source, DUMP_CODE), output_of(source, DUMP_CODE))

@@ -1,4 +1,4 @@
-"""Extends cloudpickle to what Python evaluates lazily: type aliases, annotations from 3.14, and imports from 3.15."""
+"""Extends cloudpickle to what annotations may name, and to the lazy annotations and imports of Python 3.14 and 3.15."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import cloudpickle
@@ -28,9 +29,17 @@ def _reduce_alias(alias: Any) -> Any:
     return (typing.ForwardRef, (alias.__name__,)) if alias.__module__ == "__main__" else NotImplemented
 
 
+def _reduce_declaration(value: Any) -> Any:
+    # The child's `__main__` lacks it, so it is declared anew.
+    if value.__module__ != "__main__":
+        return NotImplemented
+    arguments = (value.__name__, value.__supertype__) if isinstance(value, typing.NewType) else (value.__name__,)
+    return type(value), arguments, (None, {"__module__": "__main__"})
+
+
 def _reduce_reference(reference: typing.ForwardRef) -> Any:
     # It would take all globals of its module along, and the namespace of its class.
-    return typing.ForwardRef, (reference.__forward_arg__,)
+    return partial(typing.ForwardRef, module=reference.__forward_module__), (reference.__forward_arg__,)
 
 
 def _reduce_lazy_import(lazy_import: Any) -> Any:
@@ -38,7 +47,9 @@ def _reduce_lazy_import(lazy_import: Any) -> Any:
     return operator.getitem, ([lazy_import.resolve()], 0)
 
 
-_REDUCERS: dict[type, Callable[[Any], Any]] = {}
+_REDUCERS: dict[type, Callable[[Any], Any]] = dict.fromkeys([typing.NewType, typing.ParamSpec], _reduce_declaration)
+if sys.version_info >= (3, 11):
+    _REDUCERS[typing.TypeVarTuple] = _reduce_declaration
 if sys.version_info >= (3, 12):
     _REDUCERS[typing.TypeAliasType] = _reduce_alias
 if sys.version_info >= (3, 14):
