@@ -86,9 +86,13 @@ class CodePicklerTest(unittest.TestCase):
                 row: tuple[*Columns]
 
             def step(number):
-                return Truck.__annotations__["plate"].__supertype__, Plate(number)
+                return Truck.__annotations__["plate"] is Plate, Plate.__supertype__
         """
-        self.assertEqual(result_of(source), "(<class 'str'>, 1)")
+        self.assertEqual(result_of(source), "(True, <class 'str'>)")
+
+    def test_a_function_may_have_type_parameters(self):
+        source = "def step[**P, *Ts](number, call: typing.Callable[P, tuple[*Ts]] = None): return number"
+        self.assertEqual(result_of(source), "1")
 
     def test_a_forward_reference_keeps_its_module(self):
         source = """

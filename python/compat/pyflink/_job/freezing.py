@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import pickle
 from types import CodeType, ModuleType
-from typing import Any
+from typing import Any, NewType
 
 from pyflink._runtime.code_pickler import CodePickler
 
@@ -16,7 +16,7 @@ def frozen(step: dict[str, Any]) -> dict[str, Any]:
 
     class Writer(CodePickler):
         def persistent_id(self, value: Any) -> int | None:
-            if not isinstance(value, type | CodeType | ModuleType):
+            if not isinstance(value, type | NewType | CodeType | ModuleType):
                 return None
             shared.append(value)
             return len(shared) - 1

@@ -30,8 +30,8 @@ def _reduce_alias(alias: Any) -> Any:
 
 
 def _reduce_declaration(value: Any) -> Any:
-    # The child's `__main__` lacks it, so it is declared anew.
-    if value.__module__ != "__main__":
+    # The child's `__main__` lacks it, so it is declared anew. A type parameter in brackets claims to be of `typing`.
+    if value.__module__ not in ("__main__", "typing"):
         return NotImplemented
     arguments = (value.__name__, value.__supertype__) if isinstance(value, typing.NewType) else (value.__name__,)
     return type(value), arguments, (None, {"__module__": "__main__"})

@@ -74,7 +74,7 @@ class _RepeatablePickler(CodePickler):
 
 
 def dump_code(value: Any) -> bytes:
-    """Gives the same bytes in each run of a program."""
+    """Leaves out the ids of classes, which differ in each run of a program."""
     file = io.BytesIO()
     _RepeatablePickler(file).dump(value)
     return file.getvalue()
