@@ -485,8 +485,8 @@ impl KafkaBroker {
         found
     }
 
-    /// As [`KafkaBroker::committed`], when there are at least `count` records or [`WAIT`] is over. Brokers
-    /// confirm a commit before readers see its records.
+    /// As [`KafkaBroker::committed`], when there are at least `count` records or none has come for [`WAIT`].
+    /// Brokers confirm a commit before readers see its records.
     pub fn committed_at_least(
         &self,
         count: usize,
@@ -494,10 +494,16 @@ impl KafkaBroker {
         partitions: i32,
     ) -> BTreeMap<i32, Vec<(String, String)>> {
         let clock = SystemClock::default();
-        let until = clock.monotonic() + WAIT;
+        let mut until = clock.monotonic() + WAIT;
+        let mut most_found = 0;
         loop {
             let found = self.committed(topic, partitions);
-            if found.values().map(Vec::len).sum::<usize>() >= count || clock.monotonic() > until {
+            let found_count = found.values().map(Vec::len).sum::<usize>();
+            if found_count > most_found {
+                most_found = found_count;
+                until = clock.monotonic() + WAIT;
+            }
+            if found_count >= count || clock.monotonic() > until {
                 return found;
             }
             pause();

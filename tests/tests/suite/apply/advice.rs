@@ -226,7 +226,7 @@ fn job_with_rows_in_flight_is_rebuilt_after_it_has_caught_up() {
     let site = failed_with_rows_in_flight(&broker);
     refuses(site.apply(&[], &REBUILD), "which its sinks would lack: let the job run until it has caught up");
     says(site.run("resume orders"), "Revision 1 runs");
-    values(&broker, "out", BACKLOG);
+    assert_eq!(values(&broker, "out", BACKLOG).len(), BACKLOG, "the job catches up");
     // The refused rebuild may have been accepted at first, and have used up a number.
     says(site.apply(&[], &REBUILD), "runs on probation");
     has_each_order_once(&broker);
