@@ -279,6 +279,22 @@ fn l10_frequent_commits_expire_young_snapshots_unless_the_table_has_an_age() {
 }
 
 #[test]
+fn last_snapshot_before_a_pause_ages_from_when_it_was_replaced() {
+    let day_ms = 24 * 3_600_000;
+    let mut metadata = metadata_of(3, &json!({}));
+    metadata["snapshots"][2]["timestamp-ms"] = json!(6 * day_ms);
+    metadata["last-updated-ms"] = json!(6 * day_ms);
+    let table = table_of(metadata);
+    let expired_on_day = |day: i64| {
+        let expired = maintenance::expired(&table, day * day_ms).expect("the table allows it");
+        Vec::from_iter(expired.iter().map(|snapshot| snapshot.snapshot_id()))
+    };
+    assert_eq!(expired_on_day(6), [1], "queries may still be reading the second snapshot");
+    assert_eq!(expired_on_day(10), [1]);
+    assert_eq!(expired_on_day(11), [1, 2]);
+}
+
+#[test]
 fn snapshot_of_another_client_expires_only_if_it_is_a_plain_append() {
     let with_second = |summary: serde_json::Value| {
         let mut metadata = metadata_of(300, &json!({ "history.expire.max-snapshot-age-ms": "0" }));

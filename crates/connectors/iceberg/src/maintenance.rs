@@ -355,11 +355,13 @@ pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
     kept.extend(table.references.values().filter_map(|reference| reference["snapshot-id"].as_i64()));
     kept.extend(table.lineage().take(retention.kept_count).map(|snapshot| snapshot.snapshot_id()));
     let surplus = if retention.has_age { 0 } else { history.len().saturating_sub(SNAPSHOTS_MAX) };
-    let may_go = |(index, snapshot): &(usize, &SnapshotRef)| {
-        !kept.contains(&snapshot.snapshot_id())
-            && (*index < surplus || retention.is_too_old(snapshot, now_ms))
+    let may_go = |(index, snapshot): &(usize, &&SnapshotRef)| {
+        // Queries begin on a snapshot until it is replaced, which after a pause is long after it was made.
+        let successor = history.get(index + 1).unwrap_or(snapshot);
+        let is_too_old = retention.is_too_old(snapshot, now_ms) && retention.is_too_old(successor, now_ms);
+        !kept.contains(&snapshot.snapshot_id()) && (*index < surplus || is_too_old)
     };
-    let expired = history.into_iter().take(STEPS_MAX).enumerate().take_while(may_go);
+    let expired = history.iter().take(STEPS_MAX).enumerate().take_while(may_go);
     Some(expired.map(|(_, snapshot)| Arc::clone(snapshot)).collect())
 }
 
