@@ -278,20 +278,55 @@ fn l10_frequent_commits_expire_young_snapshots_unless_the_table_has_an_age() {
     assert!(expiry_of(10_001, &json!({ "history.expire.max-snapshot-age-ms": "86400000" })).is_empty());
 }
 
+const DAY_MS: i64 = 24 * 3_600_000;
+
+/// Gives a table its snapshot log: the id of each snapshot that became current, and the day on which it did.
+fn table_with_log(mut metadata: serde_json::Value, log: &[(i64, i64)]) -> Table {
+    let entry = |(id, day): &(i64, i64)| json!({ "snapshot-id": id, "timestamp-ms": day * DAY_MS });
+    metadata["snapshot-log"] = log.iter().map(entry).collect();
+    metadata["last-updated-ms"] = entry(log.last().expect("is not empty"))["timestamp-ms"].take();
+    table_of(metadata)
+}
+
+fn expired_on_day(table: &Table, day: i64) -> Vec<i64> {
+    let expired = maintenance::expired(table, day * DAY_MS).expect("the table allows it");
+    expired.iter().map(|snapshot| snapshot.snapshot_id()).collect()
+}
+
 #[test]
 fn last_snapshot_before_a_pause_ages_from_when_it_was_replaced() {
-    let day_ms = 24 * 3_600_000;
     let mut metadata = metadata_of(3, &json!({}));
-    metadata["snapshots"][2]["timestamp-ms"] = json!(6 * day_ms);
-    metadata["last-updated-ms"] = json!(6 * day_ms);
-    let table = table_of(metadata);
-    let expired_on_day = |day: i64| {
-        let expired = maintenance::expired(&table, day * day_ms).expect("the table allows it");
-        Vec::from_iter(expired.iter().map(|snapshot| snapshot.snapshot_id()))
-    };
-    assert_eq!(expired_on_day(6), [1], "queries may still be reading the second snapshot");
-    assert_eq!(expired_on_day(10), [1]);
-    assert_eq!(expired_on_day(11), [1, 2]);
+    metadata["snapshots"][2]["timestamp-ms"] = json!(6 * DAY_MS);
+    let table = table_with_log(metadata, &[(1, 0), (2, 0), (3, 6)]);
+    assert_eq!(expired_on_day(&table, 6), [1], "queries may still be reading the second snapshot");
+    assert_eq!(expired_on_day(&table, 10), [1]);
+    assert_eq!(expired_on_day(&table, 11), [1, 2]);
+}
+
+#[test]
+fn snapshot_that_a_table_was_rolled_back_to_ages_from_when_it_was_replaced() {
+    let undone = metadata_of(300, &json!({}));
+    let mut continued = undone.clone();
+    continued["snapshots"][299]["parent-snapshot-id"] = json!(1);
+    continued["snapshots"][299]["timestamp-ms"] = json!(6 * DAY_MS);
+    for metadata in [continued, undone] {
+        let table = table_with_log(metadata, &[(299, 0), (1, 0), (300, 6)]);
+        assert!(expired_on_day(&table, 6).is_empty(), "queries may still be reading the first snapshot");
+        assert_eq!(maintenance::risk(&table), None, "the others only wait for the first");
+        assert_eq!(expired_on_day(&table, 11), Vec::from_iter(1..=200));
+    }
+}
+
+#[test]
+fn warning_about_many_snapshots_names_their_cause() {
+    let age = json!({ "history.expire.max-snapshot-age-ms": DAY_MS.to_string() });
+    let busy = table_of(metadata_of(10_201, &age));
+    assert!(maintenance::risk(&busy).expect("warns").contains("Lower its history.expire"));
+
+    let mut tagged = table_with_log(metadata_of(300, &age), &[(300, 2)]);
+    assert_eq!(maintenance::risk(&tagged), None);
+    tagged.references.insert("audit".to_owned(), json!({ "type": "tag", "snapshot-id": 1 }));
+    assert!(maintenance::risk(&tagged).expect("warns").contains("from a tag on"));
 }
 
 #[test]

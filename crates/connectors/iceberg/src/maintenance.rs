@@ -128,22 +128,21 @@ pub fn risk(table: &Table) -> Option<String> {
     }
     let count = table.metadata.snapshots().len();
     let now_ms = table.metadata.last_updated_ms();
-    let is_stuck = match Retention::of(table) {
-        Some(retention) => {
-            let is_overdue = |snapshot: &&SnapshotRef| retention.is_too_old(snapshot, now_ms);
-            let overdue_count = table.metadata.snapshots().filter(is_overdue).count();
-            overdue_count > STEPS_MAX && expired(table, now_ms).is_none_or(|expired| expired.is_empty())
-        }
-        None => false,
+    let retention = Retention::of(table);
+    let is_stuck = retention.as_ref().is_some_and(|retention| {
+        retention.overdue_count(table, &oldest_first(table), now_ms) > STEPS_MAX
+            && expired(table, now_ms).is_none_or(|expired| expired.is_empty())
+    });
+    if !is_stuck && count <= SNAPSHOTS_MAX + STEPS_MAX {
+        return None;
+    }
+    let advice = if !is_stuck && retention.is_some_and(|retention| retention.has_age) {
+        "Lower its history.expire.max-snapshot-age-ms, or checkpoint less often"
+    } else {
+        "The sink expires none from a tag on, or from a snapshot of another client that is more than a plain \
+         append: expire them with another engine"
     };
-    (is_stuck || count > SNAPSHOTS_MAX + STEPS_MAX).then(|| {
-        format!(
-            "{} has {count} snapshots, which slow each commit down. The sink expires none from a tag on, or \
-             from a snapshot of another client that is more than a plain append: expire them with another \
-             engine",
-            table.name
-        )
-    })
+    Some(format!("{} has {count} snapshots, which slow each commit down. {advice}", table.name))
 }
 
 fn risk_in_table_bucket(table: &Table) -> Option<String> {
@@ -309,8 +308,19 @@ impl Retention {
         })
     }
 
-    fn is_too_old(&self, snapshot: &SnapshotRef, now_ms: i64) -> bool {
-        snapshot.timestamp_ms() <= now_ms.saturating_sub(self.age_ms_max)
+    /// How many snapshots at the start of `history` were neither made nor replaced within the age. Queries
+    /// begin on a snapshot until it is replaced, which after a pause or a rollback is long after it was made.
+    fn overdue_count(&self, table: &Table, history: &[&SnapshotRef], now_ms: i64) -> usize {
+        let limit_ms = now_ms.saturating_sub(self.age_ms_max);
+        let recently_current = BTreeSet::from_iter(
+            (table.metadata.history().array_windows())
+                .filter(|[_, replacement]| replacement.timestamp_ms > limit_ms)
+                .map(|[replaced, _]| replaced.snapshot_id),
+        );
+        let is_overdue = |snapshot: &&&SnapshotRef| {
+            snapshot.timestamp_ms() <= limit_ms && !recently_current.contains(&snapshot.snapshot_id())
+        };
+        history.iter().take_while(is_overdue).count()
     }
 }
 
@@ -320,6 +330,14 @@ fn is_plain_append(snapshot: &SnapshotRef) -> bool {
     let summary = snapshot.summary();
     let is_descriptive = |key: &String| DESCRIPTIVE_KEYS.iter().any(|start| key.starts_with(start));
     summary.operation == Operation::Append && summary.additional_properties.keys().all(is_descriptive)
+}
+
+/// All snapshots of the table.
+fn oldest_first(table: &Table) -> Vec<&SnapshotRef> {
+    let mut history = Vec::from_iter(table.metadata.snapshots());
+    let lineage = Vec::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
+    sort_oldest_first(&mut history, &lineage);
+    history
 }
 
 /// Sorts snapshots by their sequence numbers. All that a table got in format version 1 have 0, so their place
@@ -341,10 +359,8 @@ fn sort_oldest_first(history: &mut [&SnapshotRef], lineage: &[i64]) {
 /// needed. None is skipped, because other clients take the snapshots before a gap for rolled back.
 pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
     let retention = Retention::of(table)?;
-    let mut history = Vec::from_iter(table.metadata.snapshots());
-    let lineage = Vec::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
-    sort_oldest_first(&mut history, &lineage);
-    let lineage = BTreeSet::from_iter(lineage);
+    let history = oldest_first(table);
+    let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
     let mut kept = BTreeSet::new();
     for foreign in history.iter().filter(|snapshot| !is_own(snapshot)) {
         if !is_plain_append(foreign) || !lineage.contains(&foreign.snapshot_id()) {
@@ -355,14 +371,9 @@ pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
     kept.extend(table.references.values().filter_map(|reference| reference["snapshot-id"].as_i64()));
     kept.extend(table.lineage().take(retention.kept_count).map(|snapshot| snapshot.snapshot_id()));
     let surplus = if retention.has_age { 0 } else { history.len().saturating_sub(SNAPSHOTS_MAX) };
-    let may_go = |(index, snapshot): &(usize, &&SnapshotRef)| {
-        // Queries begin on a snapshot until it is replaced, which after a pause is long after it was made.
-        let successor = history.get(index + 1).unwrap_or(snapshot);
-        let is_too_old = retention.is_too_old(snapshot, now_ms) && retention.is_too_old(successor, now_ms);
-        !kept.contains(&snapshot.snapshot_id()) && (*index < surplus || is_too_old)
-    };
-    let expired = history.iter().take(STEPS_MAX).enumerate().take_while(may_go);
-    Some(expired.map(|(_, snapshot)| Arc::clone(snapshot)).collect())
+    let due_count = surplus.max(retention.overdue_count(table, &history, now_ms));
+    let due = history.into_iter().take(due_count.min(STEPS_MAX));
+    Some(due.take_while(|snapshot| !kept.contains(&snapshot.snapshot_id())).cloned().collect())
 }
 
 #[cfg(test)]
