@@ -126,21 +126,26 @@ pub fn risk(table: &Table) -> Option<String> {
     if table.is_in_table_bucket() {
         return risk_in_table_bucket(table);
     }
-    let count = table.metadata.snapshots().len();
-    let now_ms = table.metadata.last_updated_ms();
-    let retention = Retention::of(table);
-    let is_stuck = retention.as_ref().is_some_and(|retention| {
-        retention.overdue_count(table, &oldest_first(table), now_ms) > STEPS_MAX
-            && expired(table, now_ms).is_none_or(|expired| expired.is_empty())
-    });
-    if !is_stuck && count <= SNAPSHOTS_MAX + STEPS_MAX {
-        return None;
-    }
-    let advice = if !is_stuck && retention.is_some_and(|retention| retention.has_age) {
-        "Lower its history.expire.max-snapshot-age-ms, or checkpoint less often"
-    } else {
-        "The sink expires none from a tag on, or from a snapshot of another client that is more than a plain \
-         append: expire them with another engine"
+    let history = oldest_first(table);
+    let count = history.len();
+    let is_stuck = |retention: &Retention| {
+        retention.due_count(table, &history, table.metadata.last_updated_ms()) > STEPS_MAX
+            && held_by_others(table).contains(&history[0].snapshot_id())
+    };
+    let advice = match Retention::of(table) {
+        Some(retention) if is_stuck(&retention) => {
+            "The sink expires none from a tag on, or from a snapshot of another client that is more than a \
+             plain append: expire them with another engine"
+        }
+        _ if count <= SNAPSHOTS_MAX + STEPS_MAX => return None,
+        Some(_) => {
+            "Unless its maintenance is off, the sink expires some with each commit. If their number does not \
+             fall, lower the table's max-snapshot-age-ms and min-snapshots-to-keep, or checkpoint less often"
+        }
+        None => {
+            "The sink expires none while the table has other branches, gc.enabled is false, or a \
+             history.expire property is not a number: change that, or expire them with another engine"
+        }
     };
     Some(format!("{} has {count} snapshots, which slow each commit down. {advice}", table.name))
 }
@@ -308,9 +313,10 @@ impl Retention {
         })
     }
 
-    /// How many snapshots at the start of `history` were neither made nor replaced within the age. Queries
-    /// begin on a snapshot until it is replaced, which after a pause or a rollback is long after it was made.
-    fn overdue_count(&self, table: &Table, history: &[&SnapshotRef], now_ms: i64) -> usize {
+    /// How many snapshots at the start of `history` are too many, or were neither made nor replaced within
+    /// the age. Queries begin on a snapshot until it is replaced, which after a pause or a rollback is long
+    /// after it was made.
+    fn due_count(&self, table: &Table, history: &[&SnapshotRef], now_ms: i64) -> usize {
         let limit_ms = now_ms.saturating_sub(self.age_ms_max);
         let recently_current = BTreeSet::from_iter(
             (table.metadata.history().array_windows())
@@ -320,7 +326,8 @@ impl Retention {
         let is_overdue = |snapshot: &&&SnapshotRef| {
             snapshot.timestamp_ms() <= limit_ms && !recently_current.contains(&snapshot.snapshot_id())
         };
-        history.iter().take_while(is_overdue).count()
+        let surplus = if self.has_age { 0 } else { history.len().saturating_sub(SNAPSHOTS_MAX) };
+        history.iter().take_while(is_overdue).count().max(surplus)
     }
 }
 
@@ -351,27 +358,33 @@ fn sort_oldest_first(history: &mut [&SnapshotRef], lineage: &[i64]) {
     });
 }
 
-/// The oldest snapshots, as far as the table's retention allows; `None` if its rules are not known to allow
-/// any.
+/// The ids of the snapshots that tags and other clients keep from expiring.
 ///
-/// A snapshot of another client ends that, and so does its parent, unless it is a plain append to `main`. It
-/// may have that client's marker, and whoever expires the two can tell by them which data files are no longer
-/// needed. None is skipped, because other clients take the snapshots before a gap for rolled back.
+/// A snapshot of another client is one, and so is its parent, unless it is a plain append to `main`. It may
+/// have that client's marker, and whoever expires the two can tell by them which data files are no longer
+/// needed.
+fn held_by_others(table: &Table) -> BTreeSet<i64> {
+    let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
+    let mut held = BTreeSet::new();
+    for foreign in table.metadata.snapshots().filter(|snapshot| !is_own(snapshot)) {
+        if !is_plain_append(foreign) || !lineage.contains(&foreign.snapshot_id()) {
+            held.insert(foreign.snapshot_id());
+            held.extend(foreign.parent_snapshot_id());
+        }
+    }
+    let tags = table.references.iter().filter(|(name, _)| *name != "main");
+    held.extend(tags.filter_map(|(_, tag)| tag["snapshot-id"].as_i64()));
+    held
+}
+
+/// The oldest snapshots, as far as the table's retention allows; `None` if its rules are not known to allow
+/// any. None is skipped, because other clients take the snapshots before a gap for rolled back.
 pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
     let retention = Retention::of(table)?;
     let history = oldest_first(table);
-    let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
-    let mut kept = BTreeSet::new();
-    for foreign in history.iter().filter(|snapshot| !is_own(snapshot)) {
-        if !is_plain_append(foreign) || !lineage.contains(&foreign.snapshot_id()) {
-            kept.insert(foreign.snapshot_id());
-            kept.extend(foreign.parent_snapshot_id());
-        }
-    }
-    kept.extend(table.references.values().filter_map(|reference| reference["snapshot-id"].as_i64()));
+    let mut kept = held_by_others(table);
     kept.extend(table.lineage().take(retention.kept_count).map(|snapshot| snapshot.snapshot_id()));
-    let surplus = if retention.has_age { 0 } else { history.len().saturating_sub(SNAPSHOTS_MAX) };
-    let due_count = surplus.max(retention.overdue_count(table, &history, now_ms));
+    let due_count = retention.due_count(table, &history, now_ms);
     let due = history.into_iter().take(due_count.min(STEPS_MAX));
     Some(due.take_while(|snapshot| !kept.contains(&snapshot.snapshot_id())).cloned().collect())
 }
