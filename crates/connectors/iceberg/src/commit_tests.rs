@@ -321,13 +321,15 @@ fn snapshot_that_a_table_was_rolled_back_to_ages_from_when_it_was_replaced() {
 fn warning_about_many_snapshots_names_their_cause() {
     let age = json!({ "history.expire.max-snapshot-age-ms": DAY_MS.to_string() });
     let busy = table_of(metadata_of(10_201, &age));
-    assert!(maintenance::risk(&busy).expect("warns").contains("lower the table's max-snapshot-age-ms"));
+    assert!(maintenance::risk(&busy).expect("warns").contains("lower the table's history.expire"));
 
     let uncollected = table_of(metadata_of(10_201, &json!({ "gc.enabled": "false" })));
     assert!(maintenance::risk(&uncollected).expect("warns").contains("gc.enabled is false"));
 
     let generous = metadata_of(300, &json!({ "history.expire.min-snapshots-to-keep": "1000" }));
-    assert_eq!(maintenance::risk(&table_with_log(generous, &[(300, 6)])), None);
+    let mut generous = table_with_log(generous, &[(300, 6)]);
+    generous.references.insert("audit".to_owned(), json!({ "type": "tag", "snapshot-id": 1 }));
+    assert_eq!(maintenance::risk(&generous), None, "the table keeps them without the tag too");
 
     let mut tagged = table_with_log(metadata_of(300, &age), &[(300, 2)]);
     assert_eq!(maintenance::risk(&tagged), None);

@@ -130,6 +130,7 @@ pub fn risk(table: &Table) -> Option<String> {
     let count = history.len();
     let is_stuck = |retention: &Retention| {
         retention.due_count(table, &history, table.metadata.last_updated_ms()) > STEPS_MAX
+            && count.saturating_sub(retention.kept_count) > STEPS_MAX
             && held_by_others(table).contains(&history[0].snapshot_id())
     };
     let advice = match Retention::of(table) {
@@ -139,8 +140,9 @@ pub fn risk(table: &Table) -> Option<String> {
         }
         _ if count <= SNAPSHOTS_MAX + STEPS_MAX => return None,
         Some(_) => {
-            "Unless its maintenance is off, the sink expires some with each commit. If their number does not \
-             fall, lower the table's max-snapshot-age-ms and min-snapshots-to-keep, or checkpoint less often"
+            "If their number does not fall while the sink's maintenance is on, lower the table's \
+             history.expire.max-snapshot-age-ms and history.expire.min-snapshots-to-keep, or checkpoint less \
+             often"
         }
         None => {
             "The sink expires none while the table has other branches, gc.enabled is false, or a \
