@@ -13,8 +13,11 @@ export async function startProxy(ui) {
   const server = createServer((asked, answer) => {
     const path = pathOf(asked);
     if (!path) return answer.writeHead(404).end();
-    const passed = request({ hostname, port, path, method: asked.method, headers: asked.headers, agent: false }, (got) =>
-      pipeline(got, answer.writeHead(got.statusCode, got.headers), () => {}));
+    const passed = request({ hostname, port, path, method: asked.method, headers: asked.headers, agent: false }, (got) => {
+      // The browser may have left the page meanwhile, and `pipeline` throws on a closed stream.
+      if (answer.destroyed) return got.destroy();
+      pipeline(got, answer.writeHead(got.statusCode, got.headers), () => {});
+    });
     asked.pipe(passed.on("error", () => answer.destroy()));
   });
   server.on("upgrade", (asked, socket) => {
