@@ -321,7 +321,12 @@ fn snapshot_that_a_table_was_rolled_back_to_ages_from_when_it_was_replaced() {
 fn warning_about_many_snapshots_names_their_cause() {
     let age = json!({ "history.expire.max-snapshot-age-ms": DAY_MS.to_string() });
     let busy = table_of(metadata_of(10_201, &age));
-    assert!(maintenance::risk(&busy).expect("warns").contains("lower the table's history.expire"));
+    assert!(maintenance::risk(&busy).expect("warns").contains("history.expire.max-snapshot-age-ms"));
+
+    let ageless = table_of(metadata_of(10_201, &json!({ "history.expire.min-snapshots-to-keep": "20000" })));
+    let warning = maintenance::risk(&ageless).expect("warns");
+    assert!(warning.contains("history.expire.min-snapshots-to-keep"), "{warning}");
+    assert!(!warning.contains("max-snapshot-age-ms"), "an age would lift the cap: {warning}");
 
     let uncollected = table_of(metadata_of(10_201, &json!({ "gc.enabled": "false" })));
     assert!(maintenance::risk(&uncollected).expect("warns").contains("gc.enabled is false"));

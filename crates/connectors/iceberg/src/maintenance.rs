@@ -139,10 +139,15 @@ pub fn risk(table: &Table) -> Option<String> {
              plain append: expire them with another engine"
         }
         _ if count <= SNAPSHOTS_MAX + STEPS_MAX => return None,
+        Some(retention) if retention.has_age => {
+            "If their number does not fall while the sink's maintenance is on, checkpoint less often, or \
+             lower the table's history.expire.max-snapshot-age-ms and history.expire.min-snapshots-to-keep. \
+             A retention of the branch main overrides both"
+        }
+        // An age would lift the cap on their number, so this advice names none.
         Some(_) => {
             "If their number does not fall while the sink's maintenance is on, lower the table's \
-             history.expire.max-snapshot-age-ms and history.expire.min-snapshots-to-keep, or checkpoint less \
-             often"
+             history.expire.min-snapshots-to-keep. A retention of the branch main overrides it"
         }
         None => {
             "The sink expires none while the table has other branches, gc.enabled is false, or a \
