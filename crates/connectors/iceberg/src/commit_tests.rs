@@ -343,6 +343,22 @@ fn warning_about_many_snapshots_names_their_cause() {
 }
 
 #[test]
+fn snapshots_expire_once_the_advice_about_their_number_is_followed() {
+    let expired_count = |properties: serde_json::Value, main: serde_json::Value| {
+        let mut table = table_of(metadata_of(10_201, &properties));
+        table.references.insert("main".to_owned(), main);
+        maintenance::expired(&table, 2000 * 10_201).expect("the table allows it").len()
+    };
+    for (key, high, low) in [("max-snapshot-age-ms", DAY_MS, 60_000), ("min-snapshots-to-keep", 20_000, 1)] {
+        let property = |value: i64| json!({ format!("history.expire.{key}"): value.to_string() });
+        assert_eq!(expired_count(property(high), json!({})), 0, "{key}");
+        assert_eq!(expired_count(property(low), json!({})), 200, "{key}");
+        assert_eq!(expired_count(property(low), json!({ key: high })), 0, "{key} of the branch counts");
+        assert_eq!(expired_count(property(high), json!({ key: low })), 200, "{key} of the branch counts");
+    }
+}
+
+#[test]
 fn snapshot_of_another_client_expires_only_if_it_is_a_plain_append() {
     let with_second = |summary: serde_json::Value| {
         let mut metadata = metadata_of(300, &json!({ "history.expire.max-snapshot-age-ms": "0" }));

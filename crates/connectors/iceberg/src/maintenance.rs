@@ -142,12 +142,12 @@ pub fn risk(table: &Table) -> Option<String> {
         Some(retention) if retention.has_age => {
             "If their number does not fall while the sink's maintenance is on, checkpoint less often, or \
              lower the table's history.expire.max-snapshot-age-ms and history.expire.min-snapshots-to-keep. \
-             A retention of the branch main overrides both"
+             Where the branch main sets one of these itself, lower it there"
         }
         // An age would lift the cap on their number, so this advice names none.
         Some(_) => {
             "If their number does not fall while the sink's maintenance is on, lower the table's \
-             history.expire.min-snapshots-to-keep. A retention of the branch main overrides it"
+             history.expire.min-snapshots-to-keep. If the branch main sets it itself, lower it there"
         }
         None => {
             "The sink expires none while the table has other branches, gc.enabled is false, or a \
