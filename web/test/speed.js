@@ -1,4 +1,4 @@
-// `make bench ARGS=--web`: the speed of the map, and what the web UI costs a job. docs/performance.md has the method.
+// The speed of the map, and what the web UI costs a job. docs/performance.md has the command and the figures.
 import { readFileSync } from "node:fs";
 import WebSocket from "ws";
 import { Cluster, browser, eventually, sleep } from "./cluster.js";

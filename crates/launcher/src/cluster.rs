@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 
-use crate::process::{Lines, Process, wrapped};
+use crate::process::{Process, wrapped};
 
 /// Metrics are served on a port of the system's choice.
 const ANY_PORT: [&str; 2] = ["--http", "127.0.0.1:0"];
@@ -102,8 +102,6 @@ pub struct Cluster {
     pub layout: Layout,
     /// Runs the binary, in the environment of the servers.
     pub weir: Command,
-    /// Takes what workers print after their first line.
-    pub lines: Option<Lines>,
 }
 
 impl Cluster {
@@ -113,8 +111,7 @@ impl Cluster {
     pub fn start(weir: Command, layout: Layout) -> anyhow::Result<Cluster> {
         let directory = &layout.directory;
         std::fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
-        let mut cluster =
-            Cluster { workers: Vec::new(), coordinators: Vec::new(), layout, weir, lines: None };
+        let mut cluster = Cluster { workers: Vec::new(), coordinators: Vec::new(), layout, weir };
         (0..cluster.layout.addresses.len()).try_for_each(|index| cluster.start_coordinator(index))?;
         Ok(cluster)
     }
@@ -124,7 +121,7 @@ impl Cluster {
     /// **Errors**: it does not come up.
     pub fn start_coordinator(&mut self, index: usize) -> anyhow::Result<()> {
         let server = self.layout.coordinator(index).with(&["--listen", &self.layout.addresses[index]]);
-        replace(&mut self.coordinators, index, server, &self.weir, None)
+        replace(&mut self.coordinators, index, server, &self.weir)
     }
 
     /// The same for a worker that knows all coordinators. It is registered when this returns.
@@ -144,22 +141,16 @@ impl Cluster {
         slots: u32,
     ) -> anyhow::Result<()> {
         let server = self.layout.worker(index, coordinators, slots);
-        replace(&mut self.workers, index, server, &self.weir, self.lines.clone())
+        replace(&mut self.workers, index, server, &self.weir)
     }
 }
 
-fn replace(
-    processes: &mut Vec<Process>,
-    index: usize,
-    server: Server,
-    weir: &Command,
-    lines: Option<Lines>,
-) -> anyhow::Result<()> {
+fn replace(processes: &mut Vec<Process>, index: usize, server: Server, weir: &Command) -> anyhow::Result<()> {
     // The process before it has the lock of the data directory.
     if let Some(before) = processes.get_mut(index) {
         before.kill();
     }
-    let process = Process::ready(server.command(weir)?.args(ANY_PORT), lines)
+    let process = Process::ready(server.command(weir)?.args(ANY_PORT))
         .with_context(|| format!("start {}, whose log is {}", server.name, server.log().display()))?;
     match processes.get_mut(index) {
         Some(before) => *before = process,

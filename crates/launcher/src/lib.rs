@@ -1,5 +1,5 @@
 //! Starts the `weir` binary as a cluster of real processes. It knows what a user knows: commands, files and
-//! output. Benchmarks build it with optimisations, so it has few dependencies.
+//! output. The demos build it with optimisations, so it has few dependencies.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 

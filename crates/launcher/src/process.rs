@@ -14,9 +14,6 @@ use nix::unistd::Pid;
 /// Longest wait for a process; reached only when something hangs.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Takes printed lines, each with the time when it came.
-pub(crate) type Lines = mpsc::Sender<(Instant, String)>;
-
 /// A process that is killed when this is dropped.
 pub struct Process {
     child: Child,
@@ -33,20 +30,18 @@ impl Process {
         Ok(Process { child, first_line: String::new() })
     }
 
-    /// Starts a server and waits for its first line on standard output. Later lines go to `lines`.
+    /// Starts a server and waits for its first line on standard output.
     ///
     /// **Errors**: it ends, or prints nothing in time.
-    pub(crate) fn ready(command: &mut Command, lines: Option<Lines>) -> anyhow::Result<Process> {
+    pub(crate) fn ready(command: &mut Command) -> anyhow::Result<Process> {
         let mut process = Process::launch(command.stdout(Stdio::piped()))?;
         let stdout = process.child.stdout.take().expect("output is piped");
         let (first, first_line) = mpsc::sync_channel(1);
         std::thread::spawn(move || {
-            // Reads on when nobody listens, so that the server never blocks on its output.
+            // Reads on, so that the server never blocks on its output.
             let mut printed = BufReader::new(stdout).lines().map_while(Result::ok);
             let _ = printed.next().map(|line| first.send(line));
-            for line in printed {
-                let _ = lines.as_ref().map(|lines| lines.send((Instant::now(), line)));
-            }
+            printed.for_each(drop);
         });
         process.first_line = first_line.recv_timeout(TIMEOUT).context("it does not say that it is ready")?;
         Ok(process)
@@ -59,7 +54,7 @@ impl Process {
 
     /// The same with its log here.
     pub fn logging(mut command: Command, log: Stdio) -> Process {
-        Process::ready(command.stderr(log), None).expect("a server starts")
+        Process::ready(command.stderr(log)).expect("a server starts")
     }
 
     /// Starts a process that says nothing.

@@ -1,7 +1,7 @@
 //! The `weir` binary as real processes. One program, because each takes long to build.
 
 mod apply;
-mod bench_flink;
+mod bench;
 mod buckets;
 mod calls;
 mod cancel;

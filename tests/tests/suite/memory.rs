@@ -32,7 +32,7 @@ fn run_within(command: Command, patience: Duration) -> u64 {
 fn run_into(sink: &str, (name, definitions): (&str, &[(&str, &str)]), memory: &str) -> (Vec<String>, u64) {
     let directory = tempfile::tempdir().expect("a directory for the job");
     let job = directory.path().join("job.yaml");
-    let file = root().join("crates/bench/jobs").join(name);
+    let file = root().join("bench/jobs").join(name);
     let text = std::fs::read_to_string(file).expect("the bench has the job");
     let out = directory.path().join("out");
     let sink = sink.replace("OUT", &out.display().to_string());

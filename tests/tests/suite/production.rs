@@ -10,13 +10,13 @@ fn truck_tracking_as_in_production_gives_everything_once() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let s3 = runtime.expect("a runtime").block_on(S3Server::start());
     let (weir, out) = (weir_tests::weir(), tempfile::tempdir().expect("a directory"));
-    let bench = weir.with_file_name("weir-bench");
-    assert!(bench.exists(), "{} is missing: build it with `cargo build -p weir-bench`", bench.display());
-    let mut command = std::process::Command::new(bench);
+    let trucks = weir.with_file_name("weir-trucks");
+    assert!(trucks.exists(), "{} is missing: build it with `cargo build -p weir-demos`", trucks.display());
+    let mut command = std::process::Command::new(trucks);
     command
         .current_dir(weir_tests::root())
         .envs(s3.environment())
-        .args(["--kafka", &broker.address().to_string(), "--live", &redis.url()])
+        .args(["--kafka", &broker.address().to_string(), "--redis", &redis.url()])
         .args(["--s3", &format!("http://{}", s3.address()), "--bucket", BUCKET])
         .args(["--rate", "1000", "--seconds", "10", "--untimed"])
         .arg("--weir")
@@ -34,7 +34,7 @@ fn truck_tracking_as_in_production_gives_everything_once() {
 fn fraud_is_found_as_the_bank_knows_it_while_a_rule_changes() {
     let out = tempfile::tempdir().expect("a directory");
     let fraud = weir_tests::weir().with_file_name("weir-fraud");
-    assert!(fraud.exists(), "{} is missing: build it with `cargo build -p weir-bench`", fraud.display());
+    assert!(fraud.exists(), "{} is missing: build it with `cargo build -p weir-demos`", fraud.display());
     let mut command = std::process::Command::new(fraud);
     command.current_dir(weir_tests::root()).arg("--out").arg(out.path());
     command.args(["run", "--cards", "400", "--rate", "8000", "-Dexecution.checkpointing.interval=300ms"]);

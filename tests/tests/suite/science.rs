@@ -1,5 +1,4 @@
-//! `make delay-prediction` and `make bench ARGS=--extensions`. Both install scikit-learn and more, which is
-//! too much for `make test`.
+//! `make delay-prediction`. It installs scikit-learn and more, which is too much for `make test`.
 
 use std::process::Command;
 
@@ -29,19 +28,4 @@ fn delay_prediction_has_the_same_features_live_and_beats_the_rule_of_thumb() {
     };
     assert!(said.contains("Verdict: history and the live job give the same features"), "{said}");
     assert!(error_of("Model") < 0.9 * error_of("Rule of thumb"), "{said}");
-}
-
-#[test]
-#[ignore = "make test-long"]
-fn benchmarks_of_extensions_get_the_results_of_their_baselines() {
-    let out = tempfile::tempdir().expect("a directory");
-    output_of(&mut script("onnx-runtime"));
-    let mut bench = Command::new(output_of(&mut script("python-science")).trim());
-    bench
-        .arg("-B")
-        .arg(root().join("crates/bench/extensions/run.py"))
-        .args(["--shrink", "50", "--runs", "1"]);
-    bench.arg("--weir").arg(weir()).arg("--rust-job").arg(weir().with_file_name("rust-job"));
-    let said = output_of(bench.arg("--out").arg(out.path()));
-    assert_eq!(said.matches(", floor ").count(), 4, "{said}");
 }

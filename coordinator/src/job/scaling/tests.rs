@@ -33,7 +33,7 @@ fn fourfold_rise_takes_one_step_and_the_fall_two() {
     assert_eq!(steps(4, (0, 0.7), HOUR).map(|steps| steps.len()), [0, 1, 2]);
 }
 
-/// `make bench ARGS=--operations` shows what it prints.
+/// It prints the steps that docs/performance.md reports.
 #[test]
 #[ignore = "make test-long"]
 fn simulated_days_on_many_cores() {

@@ -1,0 +1,1 @@
+"""Measures the `weir` binary from outside. README.md describes the suites."""

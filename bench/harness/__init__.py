@@ -1,0 +1,1 @@
+"""What all suites share: processes, servers, pairs of runs and the report."""

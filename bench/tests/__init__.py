@@ -1,0 +1,1 @@
+"""Tests of the benchmarks that need neither Weir nor a package."""

@@ -1,8 +1,0 @@
-# As memory_kafka.yaml, from the files that it has written.
-name: reports from files, each once
-parameters: {brokers: null, output_topic: null, files: null}
-operators:
-  - {uid: reports, kind: file_source, path: "${files}", format: json, schema: [truck_id STRING, speed_kmh DOUBLE, event_time BIGINT]}
-  - {uid: times, kind: watermark, input: reports, column: time, time: from_epoch_millis(event_time), max_out_of_orderness: 1 d}
-  - {uid: first, kind: first_by_key, input: times, key: [truck_id, event_time], processing_time: true}
-  - {uid: out, kind: kafka_sink, input: first, brokers: "${brokers}", topic: "${output_topic}", key: truck_id}

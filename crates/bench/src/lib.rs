@@ -1,8 +1,0 @@
-//! What `weir-bench` and `weir-fraud` put around the `weir` binary. It must not know Weir's internals.
-
-pub mod cluster;
-#[cfg(feature = "services")]
-pub mod kafka;
-pub mod system;
-pub mod truck_records;
-pub mod webhook;
