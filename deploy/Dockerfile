@@ -39,11 +39,11 @@ COPY manual /out/share/doc/weir/manual
 FROM ${BINARY} AS binary
 
 FROM ${BASE_IMAGE} AS base
-# Certificates of authorities, for S3, webhooks and Kafka with TLS, and openssl, which compose/cluster.yaml uses. The newest ones
-# are right, whatever their version.
+# Certificates of authorities, for S3, webhooks and Kafka with TLS, openssl, which compose/cluster.yaml uses, and the rules of
+# time zones. The newest ones are right, whatever their version.
 # hadolint ignore=DL3008
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates libstdc++6 openssl \
+ && apt-get install -y --no-install-recommends ca-certificates libstdc++6 openssl tzdata \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 10001 --home-dir /var/lib/weir --create-home --shell /usr/sbin/nologin weir
 COPY --chmod=755 deploy/entrypoint /usr/local/bin/weir-entrypoint

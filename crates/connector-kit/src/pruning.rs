@@ -13,6 +13,8 @@ use arrow_array::types::{
 use arrow_cast::parse::Parser;
 use arrow_schema::{DataType, Schema, TimeUnit};
 use weir_connector_spec::{Setting, Takes, setting};
+use weir_core::time_text::read_timestamp_in;
+use weir_core::time_zone::{TimeZone, ZoneClock};
 use weir_core::{Settings, Value};
 
 /// A source that declares this setting learns the conditions of a query, in order to skip whole files.
@@ -209,17 +211,12 @@ fn point(text: &str, of: &DataType) -> Option<Point> {
         DataType::Decimal128(_, scale) => unscaled(text, usize::try_from(*scale).ok()?)?,
         DataType::Date32 if text.len() == DATE_LENGTH => Date32Type::parse(text)?.into(),
         DataType::Timestamp(TimeUnit::Microsecond, _) => {
-            let time = arrow_cast::parse::string_to_datetime(&utc()?, text).ok()?;
-            time.timestamp_micros().into()
+            read_timestamp_in(text, &mut ZoneClock::new(TimeZone::UTC))?.into()
         }
         _ if of.is_signed_integer() => unscaled(text, 0)?,
         _ => return None,
     };
     Some(Point::Number(number))
-}
-
-fn utc() -> Option<arrow_array::timezone::Tz> {
-    "+00:00".parse().ok()
 }
 
 /// A decimal number in units of its digit at `scale`; `None` if that would round it.

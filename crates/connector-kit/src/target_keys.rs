@@ -7,11 +7,11 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use arrow_array::cast::AsArray;
-use arrow_array::types::TimestampMicrosecondType;
-use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray};
-use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
+use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef};
 use async_trait::async_trait;
+use weir_core::time_text::read_timestamp_in;
+use weir_core::time_zone::{TimeZone, ZoneClock};
 use weir_core::{Batch, Clock, Settings, SplitIndex, Value, data_type};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::reconcile::{KeyedTarget, target_key};
@@ -115,12 +115,10 @@ impl<P: KeyPages> Reader<P> {
 /// A text that is no such value becomes null. A time without an offset is in UTC.
 fn parsed(texts: &StringArray, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     let DataType::Timestamp(_, zone) = data_type else { return arrow_cast::cast(texts, data_type) };
-    // Java leaves out seconds that are zero.
-    let whole =
-        |text: &str| format!("{text}{}", if text.len() == "2000-01-01T00:00".len() { ":00" } else { "" });
-    let texts: StringArray = texts.iter().map(|text| text.map(whole)).collect();
-    let times = arrow_cast::cast(&texts, &DataType::Timestamp(TimeUnit::Microsecond, None))?;
-    Ok(Arc::new(times.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
+    let mut utc = ZoneClock::new(TimeZone::UTC);
+    let times: TimestampMicrosecondArray =
+        texts.iter().map(|text| read_timestamp_in(text?, &mut utc)).collect();
+    Ok(Arc::new(times.with_timezone_opt(zone.clone())))
 }
 
 #[async_trait]

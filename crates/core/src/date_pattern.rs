@@ -21,7 +21,7 @@ use std::fmt::{self, Write};
 
 use chrono::{DateTime, Datelike, Days, Timelike, Utc};
 
-const DAY: i64 = 86_400_000_000;
+use crate::time::DAY;
 
 /// A parsed pattern.
 #[derive(Debug, PartialEq)]
@@ -30,7 +30,7 @@ pub struct DatePattern {
 }
 
 /// A part of a pattern.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PatternPart {
     /// What stands for itself.
     Text(String),

@@ -1,7 +1,7 @@
 //! The nouns of Weir: typed ids, batches, stream elements, watermarks, key groups, settings, clocks, errors.
 //!
-//! Every room uses this crate. It uses Arrow and nothing else, and must not know tokio, prost, files, the
-//! network or any sibling crate.
+//! Every crate uses this one. It must not know tokio, prost, the network or any sibling crate. The only files
+//! that it reads are the rules of time zones.
 
 pub mod address;
 pub mod aggregate;
@@ -16,6 +16,8 @@ pub mod date_pattern;
 pub mod element;
 pub mod error;
 pub mod fail_point;
+pub mod feature_level;
+pub mod hex;
 pub mod ids;
 pub mod key_group;
 pub mod key_hash;
@@ -27,8 +29,12 @@ pub mod random;
 pub mod residency;
 pub mod settings;
 pub mod time;
+#[doc(hidden)]
+pub mod time_text;
+pub mod time_zone;
 pub mod value;
 pub mod widening;
+pub mod wildcard;
 
 pub use aggregate::{AggregateFunction, OrderItem, TypedAggregate, TypedExpression, TypedItem};
 pub use backoff::Backoff;
@@ -37,6 +43,7 @@ pub use changes::{Changes, Inserts, RowKeys, SinkInput};
 pub use clock::Clock;
 pub use element::{Barrier, OutputTag, Passage, StreamElement};
 pub use error::{ErrorDomain, RetryHint};
+pub use feature_level::FeatureLevel;
 pub use ids::{
     AttemptNumber, CheckpointId, EdgeId, FencingToken, Incarnation, JobId, OperatorUid, SplitIndex,
     SubtaskIndex, VertexId, WorkerId,

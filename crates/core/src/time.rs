@@ -2,6 +2,15 @@
 
 use std::fmt;
 
+/// The microseconds of a second.
+pub const SECOND: i64 = 1_000_000;
+/// Those of a minute.
+pub const MINUTE: i64 = 60 * SECOND;
+/// Those of an hour.
+pub const HOUR: i64 = 60 * MINUTE;
+/// Those of 24 hours.
+pub const DAY: i64 = 24 * HOUR;
+
 /// A point in event time: microseconds since 1970-01-01 UTC.
 ///
 /// As a **watermark**, `t` promises that no element with a time `<= t` is expected any more, as in Flink. So

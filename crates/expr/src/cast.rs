@@ -8,6 +8,8 @@
 //! | `FLOAT`, `DOUBLE` | decimals | by their shortest text: 0.285 to two digits is 0.29 |
 //! | decimals | `FLOAT`, `DOUBLE` | the nearest one, also beyond 2^53 |
 //! | `INTERVAL` | a length of time | days have 24 hours; months have no length |
+//! | text | timestamps, dates | ISO 8601 as sources read it, and the name of a zone may follow |
+//! | timestamps in a named zone | dates, times, text, and back | by the rules of [`zones`] |
 //! | anything | timestamps in nanoseconds | stay microseconds, which reach the years 1 to 9999 |
 
 use std::sync::Arc;
@@ -15,10 +17,11 @@ use std::sync::Arc;
 use arrow_array::builder::StringBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
-    ArrowPrimitiveType, Decimal128Type, DurationMicrosecondType, Float32Type, Float64Type,
-    IntervalMonthDayNanoType,
+    ArrowPrimitiveType, Date32Type, Decimal128Type, DurationMicrosecondType, Float32Type, Float64Type,
+    IntervalMonthDayNanoType, TimestampMicrosecondType,
 };
 use arrow_array::{Array, ArrayRef, PrimitiveArray, StringArray};
+use arrow_cast::parse::Parser;
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType, IntervalUnit, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -28,8 +31,11 @@ use datafusion_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, TryCast, Volatility,
 };
+use weir_core::time::DAY;
+use weir_core::time_text::read_timestamp_in;
+use weir_core::time_zone::{TimeZone, ZoneClock};
 
-use crate::number_text;
+use crate::{number_text, zones};
 
 /// Replaces the casts that this file does itself.
 pub(crate) fn replace(expr: Expr, schema: &DFSchema) -> Result<Expr> {
@@ -80,8 +86,12 @@ fn is_ours(from: &DataType, to: &DataType) -> bool {
         (from, Utf8 | Decimal128(..)) if from.is_floating() => true,
         (Decimal128(..), to) => to.is_floating(),
         (Interval(IntervalUnit::MonthDayNano), Duration(TimeUnit::Microsecond)) => true,
-        _ => false,
+        _ => needs_zone_rules(from, to),
     }
+}
+
+fn needs_zone_rules(from: &DataType, to: &DataType) -> bool {
+    !from.is_nested() && !to.is_nested() && zones::needs_rules(from, to)
 }
 
 /// The cast, as a function of one argument.
@@ -172,6 +182,11 @@ impl CastTo {
                     })
                 })
             }
+            (from, to) if needs_zone_rules(from, to) => match zones::has_named_zone(from) {
+                true if to.is_string() => self.arrow(&zones::texts(values)?, to),
+                true => self.arrow(&zones::wall_times(values)?, to),
+                false => zones::instants(values, to),
+            },
             (_, to) => self.arrow(values, to),
         }
     }
@@ -179,13 +194,38 @@ impl CastTo {
     fn text_cast(&self, values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         let texts = cast_with_options(values, &DataType::Utf8, &CastOptions::default())?;
         let texts = texts.as_string::<i32>();
-        if let DataType::Decimal128(precision, scale) = self.to {
-            return self.decimals(texts, precision, scale);
+        match self.to {
+            DataType::Decimal128(precision, scale) => return self.decimals(texts, precision, scale),
+            DataType::Timestamp(..) => return self.timestamps(texts),
+            DataType::Date32 => return self.dates(texts),
+            _ => {}
         }
         let has_blanks = texts.iter().flatten().any(|text| text.trim().len() < text.len());
         let texts =
             if has_blanks { texts.iter().map(|text| text.map(str::trim)).collect() } else { texts.clone() };
         self.arrow(&(Arc::new(texts) as ArrayRef), &self.to)
+    }
+
+    fn timestamps(&self, texts: &StringArray) -> Result<ArrayRef, ArrowError> {
+        let mut clock = ZoneClock::new(zones::zone_of(&self.to)?);
+        let times = self.each::<TimestampMicrosecondType, _>(texts.iter(), |text| {
+            let time = read_timestamp_in(text.trim(), &mut clock);
+            time.ok_or_else(|| format!("Cannot cast string '{text}' to value of TIMESTAMP type"))
+        })?;
+        zones::with_type(times.as_primitive().clone(), &self.to)
+    }
+
+    /// The date of a timestamp is that in UTC.
+    fn dates(&self, texts: &StringArray) -> Result<ArrayRef, ArrowError> {
+        let mut clock = ZoneClock::new(TimeZone::UTC);
+        self.each::<Date32Type, _>(texts.iter(), |text| {
+            let text = text.trim();
+            let days = match text.contains(':') {
+                true => read_timestamp_in(text, &mut clock).map(|time| time.div_euclid(DAY) as i32),
+                false => Date32Type::parse(text),
+            };
+            days.ok_or_else(|| format!("Cannot cast string '{text}' to value of Date32 type"))
+        })
     }
 
     fn float_decimals<T: ArrowPrimitiveType>(

@@ -19,7 +19,7 @@ use weir_core::TypedExpression;
 
 use crate::error::ExpressionError;
 use crate::registry::Registry;
-use crate::{cast, check, checked, coerce, fold, growth, guarded, result_type, simplify};
+use crate::{cast, check, checked, coerce, fold, growth, guarded, result_type, simplify, zones};
 
 /// How values are computed.
 pub(crate) enum Program {
@@ -90,7 +90,8 @@ fn plan(
         .build();
     let simplifier = ExprSimplifier::new(context);
     let expr = simplifier.coerce(coerce::coerce(expr, &df_schema)?, &df_schema)?;
-    let expr = fold::fold(cast::replace(expr, &df_schema)?, &df_schema)?;
+    let expr = zones::replace(cast::replace(expr, &df_schema)?, &df_schema)?;
+    let expr = fold::fold(expr, &df_schema)?;
     growth::check(&expr, &df_schema)?;
     let expr = simplify::simplify(&simplifier, expr)?;
     fold::refuse_certain_failure(&expr)?;

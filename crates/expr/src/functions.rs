@@ -29,9 +29,6 @@ pub(crate) use coalesce::{Coalesce, FirstValid};
 pub(crate) use comparable::Comparable;
 pub(crate) use geo::distance_km;
 pub(crate) use null_if::NullIf;
-pub(crate) use weir_core::date_pattern::{
-    MONTHS, PatternPart, WEEKDAYS, check_letters, pattern_parts, write_letters,
-};
 
 /// The name of the function for `TIMESTAMP(p)`. It is not a word, so users cannot call it.
 pub(crate) const SECOND_DIGITS: &str = "TIMESTAMP(p)";

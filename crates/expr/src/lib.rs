@@ -6,7 +6,7 @@
 //! built-in ones. An expression passes these files:
 //!
 //! ```text
-//! text -> parse (depth) -> check (names, refusals) -> compile: coerce, cast, fold, simplify, checked
+//! text -> parse (depth) -> check (names, refusals) -> compile: coerce, cast, zones, fold, simplify, checked
 //!                                                       with registry, functions and sql_functions
 //! ```
 //!
@@ -49,6 +49,7 @@ mod result_type;
 mod simplify;
 mod sql_functions;
 mod stack;
+mod zones;
 
 #[cfg(test)]
 mod both_ways;

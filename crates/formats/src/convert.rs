@@ -5,6 +5,7 @@
 //! **Source**: the behaviour of Flink's formats `json` and `csv`.
 
 use weir_core::Settings;
+pub use weir_core::time_text::read_time;
 
 use crate::column::ColumnBuilder;
 use crate::text;
@@ -82,25 +83,10 @@ fn converted(column: &mut ColumnBuilder, raw: &[u8], conversion: Conversion) -> 
         }
         ColumnBuilder::Date(days) => days.push(text::read_date(word.as_bytes())?),
         ColumnBuilder::Time(times) => times.push(read_time(word.as_bytes())?),
-        // ISO 8601 lets the seconds be left out.
-        ColumnBuilder::Timestamp(times) => {
-            let minutes = word.strip_suffix('Z').unwrap_or(word);
-            times.push(text::read_timestamp(format!("{minutes}:00").as_bytes())?);
-        }
+        ColumnBuilder::Timestamp(times) => times.push(text::read_timestamp(word.as_bytes())?),
         ColumnBuilder::Bytes(_) | ColumnBuilder::List(_) | ColumnBuilder::Row(_) => return None,
     }
     Some(())
-}
-
-/// Reads `hh:mm`, `hh:mm:ss` or `hh:mm:ss.fraction` as microseconds since midnight.
-pub fn read_time(time: &[u8]) -> Option<i64> {
-    let mut whole = *b"1970-01-01 00:00:00.000000000";
-    let is_plain = time.iter().all(|byte| byte.is_ascii_digit() || matches!(byte, b':' | b'.'));
-    if !is_plain || !matches!(time.len(), 5 | 8 | 10..) {
-        return None;
-    }
-    whole.get_mut(11..11 + time.len())?.copy_from_slice(time);
-    text::read_timestamp(&whole)
 }
 
 /// Reads a decimal number, rounded half up to `scale`. Further digits do not make it a value of another type,

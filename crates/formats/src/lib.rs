@@ -27,6 +27,7 @@ pub mod rows;
 pub mod schema;
 pub mod spelling;
 pub mod table;
+pub mod text_columns;
 pub mod values;
 
 use std::collections::BTreeMap;

@@ -1,32 +1,17 @@
 //! Dates and numbers as people and spreadsheets write them in files (pure). It rewrites such a value in the
 //! usual spelling, which the decoders then read. They ask after the usual spelling has failed, so that it
 //! costs nothing more. It must not know a format.
-//!
-//! Only spellings with one meaning are guessed. `14/03/2026` has one, but its neighbour `04/03/2026` has two,
-//! so neither is read without a pattern.
 
 use std::collections::BTreeMap;
 
 use arrow_schema::{DataType, Schema};
-use chrono::format::{Item, Numeric, Parsed, StrftimeItems, parse, parse_and_remainder};
-use chrono::{NaiveDateTime, NaiveTime, TimeDelta, Timelike};
+use chrono::{DateTime, NaiveDateTime, Utc};
+use weir_core::time::DAY;
+use weir_core::time_text::{TimePattern, guess_time, guess_timestamp};
 use weir_core::{Settings, Value};
 
 use crate::text;
 
-const DATES: [&str; 10] = [
-    "%Y-%m-%d",
-    "%d.%m.%Y",
-    "%Y/%m/%d",
-    "%Y.%m.%d",
-    "%d %B %Y",
-    "%d-%B-%Y",
-    "%d/%B/%Y",
-    "%B %d, %Y",
-    "%B %d %Y",
-    "%a, %d %B %Y",
-];
-const TIMES: [&str; 4] = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
 /// What may separate thousands.
 const GROUP_MARKS: [char; 7] = [',', '.', ' ', '\u{a0}', '\u{202f}', '\'', '’'];
 /// What people, spreadsheets, databases, R and pandas write for a missing value. `NaN` is a number.
@@ -37,6 +22,9 @@ const USUAL_NULLS: [&str; 17] = [
 
 const OPEN_DATE: &str = "the date can be read in several ways: give the pattern of the column in the setting \
                          'timestamps', like \"dd/MM/yyyy HH:mm:ss\" or \"MM/dd/yy\"";
+const NEEDS_PATTERN: &str = "the time is not written like 2018-08-01 06:30:00: give the pattern of the \
+                             column in 'weir.source.timestamps', like '{paid: dd/MM/yyyy}', or in the \
+                             setting 'timestamps' of a job file";
 const OPEN_NUMBER: &str =
     "the number can be read in two ways: name its decimal mark in the setting 'decimal', \",\" or \".\"";
 const OTHER_MARK: &str = "the decimal mark is not that of the file: see the setting 'decimal'";
@@ -45,7 +33,7 @@ const OTHER_PATTERN: &str = "expected a valid time with the pattern that the set
 /// What a source says about the spelling of values: the settings `timestamps`, `decimal` and `usual_nulls`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notation {
-    patterns: BTreeMap<String, Vec<Item<'static>>>,
+    patterns: BTreeMap<String, TimePattern>,
     decimal: Option<char>,
     has_usual_nulls: bool,
 }
@@ -71,8 +59,8 @@ impl Notation {
             if !matches!(of, Ok(DataType::Timestamp(..) | DataType::Date32)) {
                 settings.problem("timestamps", format!("there is no TIMESTAMP or DATE column '{name}'"));
             }
-            match pattern.as_text().and_then(items_of_pattern) {
-                Some(items) => _ = notation.patterns.insert(name.clone(), items),
+            match pattern.as_text().and_then(TimePattern::exact) {
+                Some(pattern) => _ = notation.patterns.insert(name.clone(), pattern),
                 None => settings.problem(
                     &format!("timestamps.{name}"),
                     "expected a pattern like \"dd/MM/yyyy HH:mm:ss\": yyyy or yy, MM or MMM, and dd; by \
@@ -165,7 +153,7 @@ impl MarkEvidence {
 #[derive(Clone, Debug)]
 pub struct ColumnNotation {
     kind: Kind,
-    pattern: Option<Vec<Item<'static>>>,
+    pattern: Option<TimePattern>,
     decimal: Option<char>,
     open: Open,
     is_binding: bool,
@@ -221,33 +209,38 @@ impl ColumnNotation {
         let Ok(value) = std::str::from_utf8(raw.trim_ascii()) else { return Ok(None) };
         match self.kind {
             Kind::Timestamp | Kind::Date => self.date(value),
-            Kind::Time => {
-                Ok(time_of_day(value).filter(|(_, rest)| rest.is_empty()).map(|of| of.0.to_string()))
-            }
+            Kind::Time => Ok(guess_time(value).and_then(civil).map(|time| time.time().to_string())),
             Kind::Whole | Kind::Fraction => self.number(value),
             Kind::Other => Ok(None),
         }
     }
 
+    /// What helps if a value is a date in another spelling, and the job asks for no guesses.
+    #[cold]
+    pub(crate) fn advice(&self, raw: &[u8]) -> Option<&'static str> {
+        let is_date = matches!(self.kind, Kind::Timestamp | Kind::Date) && self.respell(raw) != Ok(None);
+        is_date.then_some(NEEDS_PATTERN)
+    }
+
     fn date(&self, value: &str) -> Respelled {
-        let (local, offset) = match &self.pattern {
-            Some(items) => match by_pattern(value, items) {
+        let time = match &self.pattern {
+            Some(pattern) => match pattern.read(value, None) {
                 Some(time) => time,
                 None if text::read_date(value.as_bytes()).is_some() && self.kind == Kind::Date => {
                     return Ok(None);
                 }
                 None => return text::read_timestamp(value.as_bytes()).map(|_| None).ok_or(OTHER_PATTERN),
             },
-            None => match guessed(value) {
+            None => match guess_timestamp(value) {
                 Some(time) => time,
                 None => return if is_open_date(value) { Err(OPEN_DATE) } else { Ok(None) },
             },
         };
         Ok(match self.kind {
             // Spreadsheets write a date as its midnight, in any zone. Any other time would be lost.
-            Kind::Date if local.time() == NaiveTime::MIN => Some(local.date().to_string()),
-            Kind::Date => Some(local.to_string()),
-            _ => local.checked_sub_signed(offset).map(|time| time.to_string()),
+            Kind::Date if time.wall_time % DAY == 0 => civil(time.wall_time).map(|of| of.date().to_string()),
+            Kind::Date => civil(time.wall_time).map(|of| of.to_string()),
+            _ => civil(time.instant()).map(|of| of.to_string()),
         })
     }
 
@@ -292,106 +285,13 @@ fn number(value: &str, mark: char) -> Option<String> {
     Some(usual)
 }
 
-/// Reads a pattern in the letters of Java, as Flink and the sinks have them.
-fn items_of_pattern(pattern: &str) -> Option<Vec<Item<'static>>> {
-    let (mut format, mut letters, mut rest) = (String::new(), String::new(), pattern);
-    while let Some(first) = rest.chars().next() {
-        if first == '\'' {
-            let (quoted, after) = rest[1..].split_once('\'')?;
-            format += &quoted.replace('%', "%%");
-            rest = after;
-            continue;
-        }
-        let (run, after) = rest.split_at(rest.len() - rest.trim_start_matches(first).len());
-        rest = after;
-        letters.push(first);
-        let item = match (first, run.len()) {
-            ('y', 4) => "%Y",
-            ('y', 2) => "%y",
-            ('M', 1 | 2) => "%m",
-            ('M', 3 | 4) => "%B",
-            ('d', 1 | 2) => "%d",
-            ('E', _) => "%A",
-            ('H', 1 | 2) => "%H",
-            ('h', 1 | 2) => "%I",
-            ('a', 1) => "%p",
-            ('m', 1 | 2) => "%M",
-            ('s', 1 | 2) => "%S",
-            ('S', _) if format.ends_with('.') => {
-                format.pop();
-                "%.f"
-            }
-            ('S', 3) => "%3f",
-            ('X' | 'Z', _) => "%#z",
-            _ if first == '%' || first.is_ascii_alphabetic() && first != 'T' => return None,
-            _ => run,
-        };
-        format += item;
-    }
-    let has = |letter| letters.contains(letter);
-    let has_clock = has('h') == has('a') && has('m') == (has('h') || has('H')) && (has('m') || !has('s'));
-    // The usual spelling is read too, and has its month where such a pattern has the day.
-    let is_clear = has('y') && has('M') && has('d') && !format.starts_with("%Y-%d");
-    (has_clock && is_clear).then(|| StrftimeItems::new(&format).parse_to_owned().ok()).flatten()
+/// Reads one time by a pattern like those of the setting `timestamps`. Without an offset it is in UTC.
+pub fn time_by_pattern(value: &str, pattern: &str) -> Option<DateTime<Utc>> {
+    DateTime::from_timestamp_micros(TimePattern::exact(pattern)?.read(value, None)?.instant())
 }
 
-/// Reads one time by such a pattern. Without a zone it is in UTC.
-pub fn time_by_pattern(value: &str, pattern: &str) -> Option<chrono::DateTime<chrono::Utc>> {
-    let (local, offset) = by_pattern(value, &items_of_pattern(pattern)?)?;
-    Some(local.checked_sub_signed(offset)?.and_utc())
-}
-
-/// A time as it is written, and its offset from UTC.
-type LocalTime = (NaiveDateTime, TimeDelta);
-
-fn by_pattern(value: &str, items: &[Item<'static>]) -> Option<LocalTime> {
-    let mut parsed = Parsed::new();
-    parse(&mut parsed, value, items.iter()).ok()?;
-    let time = if parsed.minute().is_some() { parsed.to_naive_time().ok()? } else { NaiveTime::MIN };
-    let has_year = parsed.year().is_none() || has_whole_year(value, items.iter().cloned());
-    local_time(&parsed, time).filter(|_| has_year)
-}
-
-/// Whether a value has four digits where these items have the year. The parser takes `26` for the year 26.
-fn has_whole_year<'a>(value: &str, items: impl Iterator<Item = Item<'a>>) -> bool {
-    let before = items.take_while(|item| !matches!(item, Item::Numeric(Numeric::Year, _)));
-    parse_and_remainder(&mut Parsed::new(), value, before)
-        .is_ok_and(|rest| rest.trim_start().bytes().take_while(u8::is_ascii_digit).count() >= 4)
-}
-
-/// The time of a value whose date and offset are parsed.
-fn local_time(parsed: &Parsed, time: NaiveTime) -> Option<LocalTime> {
-    let date = parsed.to_naive_date().ok().filter(|_| time.nanosecond() < 1_000_000_000)?;
-    Some((date.and_time(time), TimeDelta::seconds(parsed.offset().unwrap_or_default().into())))
-}
-
-fn guessed(value: &str) -> Option<LocalTime> {
-    // A value that was cut off would be another date.
-    if value.as_bytes().get(4) == Some(&b'-') && value.len() < 10 {
-        return None;
-    }
-    DATES.iter().find_map(|date| {
-        let mut parsed = Parsed::new();
-        let rest = parse_and_remainder(&mut parsed, value, StrftimeItems::new(date)).ok()?;
-        let (time, zone) = match rest {
-            "" => (NaiveTime::MIN, ""),
-            _ => time_of_day(rest.strip_prefix([' ', 'T', ',', ':'])?.trim_start())?,
-        };
-        if !matches!(zone, "" | "UTC" | "GMT") {
-            parse(&mut parsed, zone, StrftimeItems::new("%#z")).ok()?;
-        }
-        local_time(&parsed, time).filter(|_| has_whole_year(value, StrftimeItems::new(date)))
-    })
-}
-
-/// The time at the beginning of a text, and what follows it.
-fn time_of_day(text: &str) -> Option<(NaiveTime, &str)> {
-    let has_two_digits = |part: &str| part.bytes().take_while(u8::is_ascii_digit).count() == 2;
-    if !text.split(':').skip(1).all(has_two_digits) {
-        return None;
-    }
-    let found = TIMES.iter().find_map(|time| NaiveTime::parse_and_remainder(text, time).ok());
-    found.map(|(time, rest)| (time, rest.trim_start()))
+fn civil(wall_time: i64) -> Option<NaiveDateTime> {
+    DateTime::from_timestamp_micros(wall_time).map(|time| time.naive_utc())
 }
 
 /// Whether a text begins like a date in which day and month may have either order.

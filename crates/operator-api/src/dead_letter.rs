@@ -8,13 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use arrow_array::cast::AsArray;
-use arrow_array::timezone::Tz;
 use arrow_array::{
     Array, ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, UInt32Array,
 };
-use arrow_cast::parse::string_to_datetime;
 use arrow_schema::{ArrowError, Schema, SchemaRef};
 use weir_core::batch::{dead_letter_schema, event_time_index};
+use weir_core::time_text::read_timestamp;
 
 use crate::bad_record::{BEGINNING_BYTES_MAX, BadRecord};
 use crate::json_rows::JsonRows;
@@ -73,8 +72,7 @@ impl Sender {
         let row = if record.source.is_some() { &record.refused } else { &record.original };
         let row: serde_json::Value = serde_json::from_str(row.as_deref()?).ok()?;
         let text = self.event_times.iter().find_map(|column| row.get(column)?.as_str())?;
-        let utc: Tz = "UTC".parse().ok()?;
-        Some(string_to_datetime(&utc, text).ok()?.timestamp_micros())
+        read_timestamp(text.as_bytes())
     }
 }
 

@@ -15,23 +15,15 @@ use arrow_array::{
     TimestampMicrosecondArray,
 };
 use arrow_schema::{ArrowError, DataType, TimeUnit};
-use weir_core::EventTime;
 use weir_core::batch::event_time_type;
+pub use weir_core::time_text::{read_date, read_millis_utc, read_timestamp};
+use weir_core::{EventTime, hex};
 
 const DAY_US: i64 = 86_400_000_000;
 
-/// Days from 1970-01-01 to a date of the Gregorian calendar in the years 0 to 9999.
+/// Year, month and day of a number of days since 1970-01-01.
 ///
-/// **Source**: Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms", `days_from_civil`.
-#[inline]
-fn days_from_date(year: u32, month: u32, day: u32) -> i32 {
-    // Years begin with March, and count from one era of 400 earlier, so that none is negative.
-    let (year, month) = if month <= 2 { (year + 399, month + 9) } else { (year + 400, month - 3) };
-    let day_of_year = (153 * month + 2) / 5 + day - 1;
-    (year * 365 + year / 4 - year / 100 + year / 400 + day_of_year) as i32 - 146_097 - 719_468
-}
-
-/// Year, month and day of a number of days since 1970-01-01; the inverse of [`days_from_date`].
+/// **Source**: Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`.
 fn date_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
@@ -42,99 +34,6 @@ fn date_from_days(days: i64) -> (i64, i64, i64) {
     let day = day_of_year - (153 * month_index + 2) / 5 + 1;
     let month = if month_index < 10 { month_index + 3 } else { month_index - 9 };
     (year_of_era + era * 400 + i64::from(month <= 2), month, day)
-}
-
-fn two(text: &[u8], at: usize) -> Option<i64> {
-    match text.get(at..at + 2)? {
-        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => {
-            Some(i64::from(tens - b'0') * 10 + i64::from(ones - b'0'))
-        }
-        _ => None,
-    }
-}
-
-/// Reads eight bytes at once that look like `shape`, in which a 0 stands for any digit. Gives for each place
-/// the number of the two digits that begin there.
-#[inline(always)]
-fn pairs(text: &[u8], at: usize, shape: &[u8; 8]) -> Option<[u8; 8]> {
-    let digits = u64::from_le_bytes(*text.get(at..)?.first_chunk()?) ^ u64::from_le_bytes(*shape);
-    // These set the high bit of a digit above 9, and of any other byte above 0.
-    let rests = u64::from_le_bytes(shape.map(|byte| if byte == b'0' { 0x76 } else { 0x7F }));
-    let has_shape = (digits.wrapping_add(rests) | digits) & 0x8080_8080_8080_8080 == 0;
-    has_shape.then(|| (digits * 10 + (digits >> 8)).to_le_bytes())
-}
-
-fn month_days(year: u32, month: u32) -> u32 {
-    match month {
-        2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Reads `yyyy-mm-dd` as days since 1970-01-01.
-#[inline(always)]
-pub fn read_date(text: &[u8]) -> Option<i32> {
-    let text: &[u8; 10] = text.try_into().ok()?;
-    let (front, back) = (pairs(text, 0, b"0000-00-")?, pairs(text, 2, b"00-00-00")?);
-    let [century, year, month, day] = [front[0], front[2], back[3], back[6]].map(u32::from);
-    let year = century * 100 + year;
-    let is_valid = (1..=12).contains(&month) && day >= 1 && (day <= 28 || day <= month_days(year, month));
-    is_valid.then(|| days_from_date(year, month, day))
-}
-
-/// Reads an RFC 3339 timestamp as microseconds since 1970 UTC.
-///
-/// A space may replace the `T`, and a missing zone means UTC, as in Flink and SQL. Digits after the
-/// microseconds are cut off. A leap second (`:60`) is not accepted.
-#[inline]
-pub fn read_timestamp(text: &[u8]) -> Option<i64> {
-    const MICROS_OF_DIGIT: [i64; 6] = [100_000, 10_000, 1_000, 100, 10, 1];
-    let seconds = read_seconds(text.first_chunk()?)?;
-    let mut at = 19;
-    let mut micros = 0;
-    if text.get(at) == Some(&b'.') {
-        at += 1;
-        while let Some(digit @ b'0'..=b'9') = text.get(at) {
-            micros += i64::from(digit - b'0') * MICROS_OF_DIGIT.get(at - 20).unwrap_or(&0);
-            at += 1;
-        }
-        if at == 20 {
-            return None;
-        }
-    }
-    let zone_minutes = match text.get(at..)? {
-        b"" | b"Z" | b"z" => 0,
-        [sign @ (b'+' | b'-'), _, _, b':', _, _] => {
-            let (hours, minutes) = (two(text, at + 1)?, two(text, at + 4)?);
-            if hours > 23 || minutes > 59 {
-                return None;
-            }
-            (hours * 60 + minutes) * if *sign == b'-' { -1 } else { 1 }
-        }
-        _ => return None,
-    };
-    let time = (seconds - zone_minutes * 60) * 1_000_000 + micros;
-    EventTime(time).is_sane().then_some(time)
-}
-
-/// [`read_timestamp`] for the most common form, `2018-08-01T06:30:00.000Z`. `None` for other fractions and
-/// zones.
-#[inline]
-pub fn read_millis_utc(text: &[u8; 24]) -> Option<i64> {
-    let millis = i64::from(pairs(text, 16, b":00.000Z")?[4]) * 10 + i64::from(text[22] - b'0');
-    let time = read_seconds(text.first_chunk()?)? * 1_000_000 + millis * 1000;
-    EventTime(time).is_sane().then_some(time)
-}
-
-/// Reads a date and a time of day without a fraction as seconds since 1970.
-#[inline(always)]
-fn read_seconds(text: &[u8; 19]) -> Option<i64> {
-    let (days, time) = (i64::from(read_date(&text[..10])?), pairs(text, 11, b"00:00:00")?);
-    let [hour, minute, second] = [time[0], time[3], time[6]].map(i64::from);
-    let is_valid = matches!(text[10], b'T' | b't' | b' ') && hour <= 23 && minute <= 59 && second <= 59;
-    is_valid.then_some(days * 86_400 + (hour * 60 + minute) * 60 + second)
 }
 
 /// Converts epoch milliseconds into microseconds; `None` outside the years 1 to 9999.
@@ -442,10 +341,7 @@ impl TextColumn {
             TextColumn::Float64(array) => write_float(array.value(row), out),
             TextColumn::Decimal(array, scale) => write_decimal(array.value(row), *scale, out),
             TextColumn::Text(array) => out.extend_from_slice(array.value(row).as_bytes()),
-            TextColumn::Bytes(array) => {
-                let halves = array.value(row).iter().flat_map(|byte| [byte >> 4, byte & 15]);
-                out.extend(halves.map(|half| b"0123456789abcdef"[usize::from(half)]));
-            }
+            TextColumn::Bytes(array) => hex::append(array.value(row), out),
             TextColumn::Date(array) => write_date(array.value(row), out),
             TextColumn::Timestamp(array) => write_timestamp(array.value(row), style, out),
             TextColumn::List(array, items) => {
@@ -550,56 +446,10 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_in_the_forms_people_write() {
-        let time = 1_533_099_600_123_000;
-        for text in [
-            "2018-08-01T05:00:00.123Z",
-            "2018-08-01 05:00:00.123",
-            "2018-08-01T07:00:00.123+02:00",
-            "2018-07-31t23:30:00.123-05:30",
-            "2018-08-01T05:00:00.123000999Z",
-        ] {
-            assert_eq!(read_timestamp(text.as_bytes()), Some(time), "{text}");
-        }
-        assert_eq!(timestamp_text(time), "2018-08-01T05:00:00.123Z");
+    fn timestamps_are_written_with_the_digits_that_they_need() {
+        assert_eq!(timestamp_text(1_533_099_600_123_000), "2018-08-01T05:00:00.123Z");
         assert_eq!(timestamp_text(1_000_001), "1970-01-01T00:00:01.000001Z");
         assert_eq!(timestamp_text(0), "1970-01-01T00:00:00Z");
-        for bad in [
-            "",
-            "2018-08-01",
-            "2018-02-29T00:00:00Z",
-            "2018-08-01T24:00:00Z",
-            "2018-08-01T05:00:60Z",
-            "2018-08-01T05:00:00.Z",
-            "2018-08-01T05:00:00+0200",
-            "2018-08-01T05:00:00Zx",
-            "0000-01-01T00:00:00Z",
-        ] {
-            assert_eq!(read_timestamp(bad.as_bytes()), None, "{bad}");
-        }
-    }
-
-    #[test]
-    fn timestamp_with_any_byte_of_another_kind_is_refused() {
-        for (at, byte) in (0..19).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
-            let mut text = *b"2018-08-01T05:00:00Z";
-            let fits = match std::mem::replace(&mut text[at], byte) {
-                b'0'..=b'9' => byte.is_ascii_digit(),
-                b'T' => b"Tt ".contains(&byte),
-                mark => byte == mark,
-            };
-            assert!(fits || read_timestamp(&text).is_none(), "{byte} at {at}");
-        }
-    }
-
-    #[test]
-    fn most_common_form_is_read_as_all_others() {
-        for (at, byte) in (0..24).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
-            let mut text = *b"2000-02-29T05:43:21.987Z";
-            text[at] = byte;
-            let expected = read_timestamp(&text).filter(|_| text[23] == b'Z');
-            assert_eq!(read_millis_utc(&text), expected, "{byte} at {at}");
-        }
     }
 
     #[test]

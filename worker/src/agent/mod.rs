@@ -155,7 +155,8 @@ async fn run_until(
     let addresses = Addresses::of(&config, data.address, web.as_ref().map(|web| web.address))?;
     let served = ServedConnectors::default();
     let worker = assemble(&config, served.add_to(registry), clock);
-    tracing::info!(worker = %worker.id, data = %addresses.data, slots = config.slots, "worker starts");
+    let (slots, zone_rules) = (config.slots, weir_core::time_zone::rules_version());
+    tracing::info!(worker = %worker.id, data = %addresses.data, slots, zone_rules, "worker starts");
     let closed = CancellationToken::new();
     let servers = TaskTracker::new();
     let readers = (served, worker.environment.clone());

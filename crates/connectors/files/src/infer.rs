@@ -6,15 +6,18 @@ use std::io::Read;
 use std::path::{Component, Path};
 
 use arrow_schema::Schema;
+use encoding_rs::UTF_8;
 use weir_connector_spec::{Column, SqlType};
 use weir_core::error::report;
 use weir_core::{Settings, Value};
-use weir_formats::csv::{self, CsvColumns, CsvSample, CsvSyntax, TextColumns};
+use weir_formats::csv::{self, CsvColumns, CsvSample, CsvSyntax};
 use weir_formats::json::JsonColumns;
 use weir_formats::parquet::{ParquetColumns, columns_of};
+use weir_formats::text_columns::TextColumns;
 use weir_operator_api::{OperatorError, job_files};
 use weir_s3::address::is_bucket;
 
+use crate::encoding::as_utf8;
 use crate::enumerate::{FilePiece, enumerate, split_pattern};
 use crate::input::Reading;
 use crate::lake::{LakeFormat, table_of};
@@ -38,7 +41,7 @@ pub struct InferredTable {
     pub options: BTreeMap<String, String>,
     /// Which of its columns of text hold numbers or dates.
     pub text_columns: TextColumns,
-    /// Whether its CSV files may have rows beyond the sample.
+    /// Whether its files may have rows beyond the sample that do not fit a guessed type.
     pub is_partial: bool,
 }
 
@@ -49,6 +52,14 @@ pub type DeltaSchema = fn(&str, &BTreeMap<String, Value>) -> Result<Schema, Oper
 struct Sample {
     settings: SourceSettings,
     files: Vec<FilePiece>,
+}
+
+/// What the beginnings of JSON files show.
+struct JsonTable {
+    columns: Vec<Column>,
+    text_columns: TextColumns,
+    /// Whether a file has more text than was read.
+    is_cut: bool,
 }
 
 /// The table of a file, a directory or a pattern. `config` is that of a job, which says how to reach buckets.
@@ -100,7 +111,10 @@ pub fn infer_table_with(
         "parquet" => sample.of_parquet()?,
         "json" => {
             options.push(("weir.source.convert", "text".to_owned()));
-            sample.of_json()?
+            let JsonTable { columns, text_columns: dates, is_cut } = sample.of_json()?;
+            is_partial = (is_cut || sample.files.len() == FILES_MAX) && !dates.guessed_types.is_empty();
+            text_columns = dates;
+            columns
         }
         _ => {
             let (found, samples) = sample.of_csv()?;
@@ -109,7 +123,7 @@ pub fn infer_table_with(
             options.push(("weir.header", delimiter.is_none().to_string()));
             options.extend(delimiter.map(|mark| ("csv.field-delimiter", char::from(mark).to_string())));
             let columns = found.map(|found| found.columns()).unwrap_or_default();
-            text_columns = TextColumns::of(&columns, &samples);
+            text_columns = TextColumns::of_csv(&columns, &samples);
             is_partial = sample.may_be_partial(&samples);
             if !text_columns.guessed_types.is_empty() || is_partial {
                 options.push(("weir.source.usual_nulls", "true".to_owned()));
@@ -203,13 +217,14 @@ impl Sample {
         }
     }
 
-    /// The first bytes of a file, decompressed.
+    /// The first bytes of a file, decompressed and in UTF-8.
     fn front(&self, file: &FilePiece) -> Result<Vec<u8>, String> {
         let (input, compression) =
             (self.settings.storage.input(file), self.settings.compression_of(file.path.as_ref()));
         let mut front = Vec::new();
         let opened = input.open(Reading::InOrder).and_then(|opened| compression.reader(opened));
-        let read = opened.and_then(|reader| reader.take(SAMPLE_BYTES as u64).read_to_end(&mut front));
+        let text = opened.and_then(|bytes| as_utf8(bytes, UTF_8));
+        let read = text.and_then(|(text, _)| text.take(SAMPLE_BYTES as u64).read_to_end(&mut front));
         let failed =
             |error| OperatorError::user("file-read", format!("cannot read '{}'", file.path)).because(error);
         input.checked(read.map_err(failed)).map_err(in_words)?;
@@ -225,12 +240,15 @@ impl Sample {
         Ok((front.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&front).to_vec(), front.len() == SAMPLE_BYTES))
     }
 
-    fn of_json(&self) -> Result<Vec<Column>, String> {
-        let mut found = JsonColumns::default();
+    fn of_json(&self) -> Result<JsonTable, String> {
+        let (mut found, mut samples, mut is_cut) = (JsonColumns::default(), Vec::new(), false);
         for file in &self.files {
-            found.add_file(&self.text(file)?.0);
+            let (text, has_more) = self.text(file)?;
+            samples.push(found.add_file(&file.path, &text));
+            is_cut |= has_more;
         }
-        found.finish().map_err(|reason| no_columns(&self.settings.paths.concat(), &reason))
+        let columns = found.finish().map_err(|reason| no_columns(&self.settings.paths.concat(), &reason))?;
+        Ok(JsonTable { text_columns: TextColumns::of_json(&columns, &samples), columns, is_cut })
     }
 
     /// The columns of all files, or `None` if all are blank; and what each of them begins with.
@@ -390,11 +408,13 @@ mod tests {
         let root = format!("{}/", directory.path().display());
         let table = infer_table(&format!("{root}*.csv"), &BTreeMap::new()).expect("it has columns");
         assert_eq!(table.columns[1].sql_type, SqlType::String, "{files:?}");
+        described(table).replace(&root, "")
+    }
+
+    fn described(table: InferredTable) -> String {
         let TextColumns { guessed_types, date_patterns, doubts, .. } = table.text_columns;
         let types = guessed_types.into_values().map(|of| of.to_string());
-        Vec::from_iter(types.chain(date_patterns.into_values()).chain(doubts.into_values()))
-            .join(" ")
-            .replace(&root, "")
+        Vec::from_iter(types.chain(date_patterns.into_values()).chain(doubts.into_values())).join(" ")
     }
 
     #[test]
@@ -421,6 +441,35 @@ mod tests {
         }
         assert_eq!(second_look(&[&["1/2/2026"], &["13/2/2026"]]), "DATE d/M/yyyy");
         assert_eq!(second_look(&[&["1"], &["n/a"], &["0.5"]]), "DOUBLE");
+    }
+
+    /// What is found of the column of text `c` in a JSON file that has these values in it.
+    fn second_look_at_json(values: &[&str]) -> String {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("a.jsonl");
+        let rows = values.iter().map(|value| format!("{{\"c\":\"{value}\"}}\n"));
+        std::fs::write(&file, String::from_iter(rows)).expect("writes");
+        let table = infer_table(&file.display().to_string(), &BTreeMap::new()).expect("it has columns");
+        described(table).replace(&format!("{}/", directory.path().display()), "")
+    }
+
+    #[test]
+    fn dates_in_json_are_found_as_in_csv() {
+        let cases: [(&[&str], &str); 5] = [
+            (&["03/04/2031", "19/04/2031"], "DATE d/M/yyyy"),
+            (&["4/19/2031 8:15", "5/1/2031 17:00"], "TIMESTAMP(6) M/d/yyyy H:mm"),
+            (&["19.04.2031", "1 May 2031"], "DATE"),
+            (&["+4915112345678", "20310419"], ""),
+            (&["7", "n/a"], ""),
+        ];
+        for (values, expected) in cases {
+            assert_eq!(second_look_at_json(values), expected, "{values:?}");
+        }
+        let open = second_look_at_json(&["03/04/2031", "05/04/2031"]);
+        assert!(open.ends_with("write TO_DATE(`c`, 'M/d/yyyy') or TO_DATE(`c`, 'd/M/yyyy')"), "{open}");
+        let stray = second_look_at_json(&["19/04/2031", "20/04/2031", "n/a"]);
+        assert!(stray.contains("'n/a' in line 3 of 'a.jsonl' is no date of the form d/M/yyyy"), "{stray}");
+        assert_eq!(each("a.csv", &["id,phone\n1,+4915112345678\n"]), "id BIGINT, phone STRING\n");
     }
 
     #[test]

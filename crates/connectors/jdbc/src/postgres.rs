@@ -110,9 +110,9 @@ impl Dialect for Postgres {
     }
 
     fn zone_setting(&self, zone: TimeZone, now_us: i64) -> String {
-        match zone {
-            TimeZone::Named(zone) => format!("SET LOCAL TIME ZONE '{}'", zone.name()),
-            fixed => format!("SET LOCAL TIME ZONE INTERVAL '{} seconds'", fixed.offset(now_us) / 1_000_000),
+        match zone.name() {
+            Some(name) => format!("SET LOCAL TIME ZONE '{name}'"),
+            None => format!("SET LOCAL TIME ZONE INTERVAL '{} seconds'", zone.offset(now_us) / 1_000_000),
         }
     }
 

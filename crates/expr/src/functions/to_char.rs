@@ -10,11 +10,12 @@ use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::DataType;
 use chrono::format::{Item, StrftimeItems};
-use chrono::{DateTime, Offset, TimeZone};
 use datafusion_common::{Result, exec_datafusion_err};
 use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use weir_core::time_zone::TimeZone;
 
 use super::{as_any_time, expect_arguments, on_arrays};
+use crate::zones;
 
 /// The function.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -47,17 +48,11 @@ impl ScalarUDFImpl for ToChar {
     }
 
     fn invoke_with_args(&self, arguments: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        on_arrays(arguments, |arrays| {
-            let zone = match arrays[0].data_type() {
-                DataType::Timestamp(_, Some(zone)) => zone.as_ref(),
-                _ => "UTC",
-            };
-            format(&arrays[0], zone.parse()?, &arrays[1])
-        })
+        on_arrays(arguments, |arrays| format(&arrays[0], zones::zone_of(arrays[0].data_type())?, &arrays[1]))
     }
 }
 
-fn format(times: &ArrayRef, zone: arrow_array::timezone::Tz, patterns: &ArrayRef) -> Result<ArrayRef> {
+fn format(times: &ArrayRef, zone: TimeZone, patterns: &ArrayRef) -> Result<ArrayRef> {
     let (times, patterns) = (times.as_primitive::<TimestampMicrosecondType>(), patterns.as_string::<i32>());
     let mut texts = StringBuilder::with_capacity(times.len(), 24 * times.len());
     let mut read: Option<(&str, Vec<Item<'_>>)> = None;
@@ -76,11 +71,10 @@ fn format(times: &ArrayRef, zone: arrow_array::timezone::Tz, patterns: &ArrayRef
                 &mut other.insert((pattern, items)).1
             }
         };
-        let utc = DateTime::from_timestamp_micros(time).ok_or_else(|| {
+        let local = zones::in_zone(time, zone).ok_or_else(|| {
             exec_datafusion_err!("to_char: {time} microseconds since 1970 are beyond the calendar")
         })?;
-        let offset = zone.offset_from_utc_datetime(&utc.naive_utc()).fix();
-        write!(texts, "{}", utc.with_timezone(&offset).format_with_items(items.iter())).map_err(|_| {
+        write!(texts, "{}", local.format_with_items(items.iter())).map_err(|_| {
             exec_datafusion_err!("to_char cannot write a timestamp by the pattern '{pattern}'")
         })?;
         texts.append_value("");

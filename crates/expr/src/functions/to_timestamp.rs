@@ -7,12 +7,13 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, Int64Array, StringArray};
-use arrow_cast::parse::string_to_datetime;
 use arrow_schema::DataType;
-use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, Utc};
+use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime};
 use datafusion_common::{Result, exec_datafusion_err, plan_err};
 use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use weir_core::batch::event_time_type;
+use weir_core::time_text::read_timestamp_in;
+use weir_core::time_zone::{TimeZone, ZoneClock};
 
 use super::{as_event_time, on_arrays};
 
@@ -94,10 +95,11 @@ impl ToTimestamp {
             }
             DataType::Utf8 => {
                 let formats: Vec<&StringArray> = formats.iter().map(|format| format.as_string()).collect();
+                let mut utc = ZoneClock::new(TimeZone::UTC);
                 let texts = first.as_string::<i32>().iter().enumerate();
                 let micros = texts.map(|(row, text)| {
                     text.map(|text| {
-                        read(text.trim(), &formats, row).ok_or_else(|| fails(format!("'{text}'")))
+                        read(text.trim(), &formats, row, &mut utc).ok_or_else(|| fails(format!("'{text}'")))
                     })
                     .transpose()
                 });
@@ -151,9 +153,9 @@ impl ScalarUDFImpl for ToTimestamp {
 }
 
 /// Parses a text by the first pattern that matches; without patterns as ISO 8601.
-fn read(text: &str, formats: &[&StringArray], row: usize) -> Option<i64> {
+fn read(text: &str, formats: &[&StringArray], row: usize, utc: &mut ZoneClock) -> Option<i64> {
     if formats.is_empty() {
-        return string_to_datetime(&Utc, text).ok().map(|time| time.timestamp_micros());
+        return read_timestamp_in(text, utc);
     }
     let patterns = formats.iter().filter(|format| format.is_valid(row)).map(|format| format.value(row));
     patterns.filter_map(|pattern| read_by(text, pattern)).next()

@@ -19,9 +19,10 @@ use arrow_array::types::{
 use arrow_array::{Array, ArrayRef, new_null_array};
 use arrow_schema::DataType;
 use datafusion_common::Result;
+use weir_core::time_text::cast::{read_date, read_time, read_timestamp};
 
 use super::Takes::{Any, Long, Text};
-use super::calendar::{self, DAY};
+use super::calendar::DAY;
 use super::call::{Call, Outcome};
 use super::{Gives, Kernel, Nulls, parts, text_of};
 use crate::bounded::spend;
@@ -159,10 +160,10 @@ fn read(call: &Call, unreadable: Unreadable) -> Result<ArrayRef> {
             call.give::<Decimal128Type>(by!(|text| number_text::decimal(text, precision, scale)))
         }
         DataType::Date32 => {
-            call.give::<Date32Type>(by!(|text| calendar::read_date(text).map(|time| (time / DAY) as i32)))
+            call.give::<Date32Type>(by!(|text| read_date(text).map(|time| (time / DAY) as i32)))
         }
-        DataType::Time64(_) => call.give_longs(by!(calendar::read_time)),
-        DataType::Timestamp(..) => call.give_longs(|row| match calendar::read_timestamp(texts.at(row)) {
+        DataType::Time64(_) => call.give_longs(by!(read_time)),
+        DataType::Timestamp(..) => call.give_longs(|row| match read_timestamp(texts.at(row)) {
             None if unreadable == Unreadable::Fails => Err(failure(row)),
             time => Ok(time),
         }),

@@ -5,11 +5,14 @@ use arrow_array::ArrayRef;
 use arrow_schema::DataType;
 use chrono::Datelike;
 use datafusion_common::{DataFusionError, Result, exec_err};
+use weir_core::time_text::midnight;
+use weir_core::time_zone::ZoneClock;
 
 use super::Takes::{Long, Moment, Text};
-use super::calendar::{self, DAY, HOUR, MINUTE, SECOND, Zone};
+use super::calendar::{self, DAY, HOUR, MINUTE, SECOND};
 use super::call::Call;
 use super::{Gives, Kernel, Nulls};
+use crate::zones;
 
 pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_shift", &[Moment, Long], Gives::First, Nulls::Strict, shift),
@@ -28,20 +31,20 @@ pub(super) const KERNELS: &[Kernel] = &[
         pairs(call, |time, digits| time.checked_sub(time.rem_euclid(UNITS[digits.clamp(0, 6) as usize])))
     }),
     Kernel("sql_to_wall", &[Moment, Text], Gives::Timestamp, Nulls::Strict, |call| {
-        let mut zone = zone(call)?;
-        each(call, |instant| zone.wall(instant))
+        let mut clock = clock(call)?;
+        each(call, |instant| Some(clock.wall_time(instant)))
     }),
     Kernel("sql_from_wall", &[Moment, Text], Gives::Timestamp, Nulls::Strict, |call| {
-        let zone = zone(call)?;
-        each(call, |wall| zone.instant(wall))
+        let mut clock = clock(call)?;
+        each(call, |wall| Some(clock.instant(wall)))
     }),
     Kernel("sql_extract", &[Moment, Text], Gives::Long, Nulls::Strict, extract),
     Kernel("sql_floor", &[Moment, Text], Gives::First, Nulls::Strict, |call| round(call, 0)),
     Kernel("sql_ceil", &[Moment, Text], Gives::First, Nulls::Strict, |call| round(call, 1)),
 ];
 
-fn zone(call: &Call) -> Result<Zone> {
-    Zone::named(call.constant(1)?).map_err(DataFusionError::Execution)
+fn clock(call: &Call) -> Result<ZoneClock> {
+    zones::named(call.constant(1)?).map(ZoneClock::new).map_err(DataFusionError::Execution)
 }
 
 fn beyond() -> String {
@@ -134,6 +137,6 @@ fn round(call: &Call, up: i64) -> Result<ArrayRef> {
     each_day(call, &|day| {
         let is_begun = calendar::civil(day)?.day() > 1;
         let month = to(calendar::month_index(day)? + up * i64::from(is_begun) - first, months)? + first;
-        calendar::midnight(month.div_euclid(12), month.rem_euclid(12) + 1, 1)
+        midnight(month.div_euclid(12), month.rem_euclid(12) + 1, 1)
     })
 }

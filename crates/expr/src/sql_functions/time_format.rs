@@ -16,15 +16,17 @@
 use arrow_array::ArrayRef;
 use chrono::{DateTime, Datelike, Utc};
 use datafusion_common::{DataFusionError, Result};
+use weir_core::date_pattern::{PatternPart, check_letters, pattern_parts, write_letters};
+use weir_core::time_text::check_pattern_length;
+use weir_core::time_zone::{TimeZone, ZoneClock};
 
 use super::Takes::{Moment, Text};
-use super::calendar::{HOUR, MINUTE, Zone};
+use super::calendar::{HOUR, MINUTE};
 use super::call::Call;
 use super::compiled::Compiled;
 use super::text_of::put;
-use super::time_text::check_length;
 use super::{Gives, Kernel, Nulls};
-use crate::functions::{PatternPart, check_letters, pattern_parts, write_letters};
+use crate::zones;
 
 pub(super) const KERNELS: &[Kernel] = &[
     // The instant, the pattern, the zone, and SIMPLE for the letters of `SimpleDateFormat`.
@@ -33,13 +35,14 @@ pub(super) const KERNELS: &[Kernel] = &[
 
 fn format(call: &Call) -> Result<ArrayRef> {
     let (instants, mut patterns) = (call.long(0), Compiled::of(call, 1, compile));
-    let mut zone = Zone::named(call.constant(2)?).map_err(DataFusionError::Execution)?;
+    let zone = zones::named(call.constant(2)?).map_err(DataFusionError::Execution)?;
+    let mut clock = ZoneClock::new(zone);
     let is_simple = call.constant(3)? == "SIMPLE";
     call.give_texts(|row, out| {
         let instant = instants.at(row);
-        let wall = zone.wall(instant).and_then(DateTime::from_timestamp_micros);
+        let wall = DateTime::from_timestamp_micros(clock.wall_time(instant));
         let wall = wall.ok_or("the time is beyond the calendar")?;
-        let time = Time { wall, instant, zone: &zone, is_simple };
+        let time = Time { wall, instant, zone, is_simple };
         for part in patterns.at(row)?.iter() {
             match part {
                 PatternPart::Text(text) => out.push_str(text),
@@ -51,7 +54,7 @@ fn format(call: &Call) -> Result<ArrayRef> {
 }
 
 fn compile(pattern: &str) -> Result<Vec<PatternPart>, String> {
-    check_length(pattern)?;
+    check_pattern_length(pattern)?;
     let parts = pattern_parts(&without_brackets(pattern))?;
     for part in &parts {
         match part {
@@ -77,15 +80,15 @@ pub fn without_brackets(pattern: &str) -> String {
     pattern.split('\'').enumerate().map(part).collect::<Vec<_>>().join("'")
 }
 
-struct Time<'a> {
+struct Time {
     /// What a clock of the zone shows.
     wall: DateTime<Utc>,
     instant: i64,
-    zone: &'a Zone,
+    zone: TimeZone,
     is_simple: bool,
 }
 
-impl Time<'_> {
+impl Time {
     fn write(&self, letter: char, count: usize, out: &mut String) {
         let (day, weekday) = (self.wall.day0(), self.wall.weekday());
         let number = match letter {

@@ -196,6 +196,42 @@ fn days_follow_the_clock_on_the_wall() {
     ]);
 }
 
+/// British Columbia has stayed at -07:00 since March 2026. The rules in Arrow and DataFusion have -08:00.
+#[test]
+fn every_use_of_a_zone_has_the_current_rules() {
+    let at = |time: &str| format!("(from_epoch_millis(id - id + {time}) AT TIME ZONE 'America/Vancouver')");
+    // 2026-12-12 07:10 UTC, and 2026-10-31 19:00 UTC, the day before the clocks used to be set back.
+    let (winter, autumn) = (at("1797059400000"), at("1793473200000"));
+    let in_utc = |time: String| format!("({time}) AT TIME ZONE 'UTC'");
+    let read = |time: &str| in_utc(format!("{time} AT TIME ZONE 'America/Vancouver'"));
+    check(&[
+        (&format!("CAST({winter} AS STRING)"), "2026-12-12T00:10:00-07:00"),
+        (&format!("CAST({winter} AS DATE)"), "2026-12-12"),
+        (&format!("to_date({winter})"), "2026-12-12"),
+        (&format!("date_part('hour', {winter})"), "0"),
+        (&format!("EXTRACT(DAY FROM {winter})"), "12"),
+        (&format!("CAST(date_part('epoch', {winter}) AS BIGINT)"), "1797059400"),
+        (&format!("to_local_time({winter})"), "2026-12-12T00:10:00Z"),
+        (&format!("to_char({winter}, '%H:%M')"), "00:10"),
+        (&in_utc(format!("date_trunc('day', {winter})")), "2026-12-12T07:00:00Z"),
+        (&in_utc(format!("{autumn} + INTERVAL '2' DAY")), "2026-11-02T19:00:00Z"),
+        (&in_utc(format!("{winter} - INTERVAL '11' MONTH")), "2026-01-12T08:10:00Z"),
+        (&read("'2026-12-12 00:10:00'"), "2026-12-12T07:10:00Z"),
+        (&read("DATE '2026-12-12'"), "2026-12-12T07:00:00Z"),
+        ("CAST('2026-12-12 00:10:00 America/Vancouver' AS TIMESTAMP)", "2026-12-12T07:10:00Z"),
+        ("to_timestamp('2026-12-12 00:10:00 America/Vancouver')", "2026-12-12T07:10:00Z"),
+        ("to_date('2026-12-12 16:30:00 America/Vancouver')", "2026-12-12"),
+    ]);
+    for refused in [
+        format!("array_to_string([{winter}], ',')"),
+        format!("CAST([{winter}] AS STRING)"),
+        format!("arrow_cast({winter}, 'Date32')"),
+    ] {
+        let found = values(&refused);
+        assert!(found.starts_with("ERROR") && found.contains(" zone"), "{found}");
+    }
+}
+
 #[test]
 fn base64_is_padded() {
     check(&[

@@ -119,8 +119,11 @@ impl CsvOptions {
             };
         }
         self.push(column, raw, conversion).or_else(|reason| {
+            let notation = notation.ok_or(reason)?;
             // A job that asks for Flink's rules gets no guesses.
-            let notation = notation.filter(|_| conversion.is_exact()).ok_or(reason)?;
+            if !conversion.is_exact() {
+                return Err(notation.advice(raw).unwrap_or(reason));
+            }
             push_text(column, notation.respell(raw)?.ok_or(reason)?.as_bytes())
         })
     }

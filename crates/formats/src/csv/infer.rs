@@ -15,6 +15,7 @@ use super::{CsvOptions, CsvSyntax, Decoder, Dialect, Guesses};
 use crate::convert::Conversion;
 use crate::infer::{COLUMNS_MAX, TYPES, TypeEvidence, column, is_exact_double, too_many_columns};
 use crate::notation::{ColumnNotation, Notation};
+use crate::text_columns::Cell;
 use crate::{BadText, Decode, DecodePosition};
 
 /// Records that show the delimiter and the header.
@@ -32,14 +33,6 @@ pub struct CsvColumns {
     syntax: CsvSyntax,
     /// The values of the first file, by the names of their columns.
     cells: BTreeMap<String, Vec<Cell>>,
-}
-
-/// A field of a sample, without the blanks around it.
-#[derive(Clone, Debug)]
-pub(super) struct Cell {
-    /// Where its record begins, from 1.
-    pub(super) line: usize,
-    pub(super) text: String,
 }
 
 impl CsvColumns {
@@ -281,7 +274,9 @@ fn may_be(value: &str, of: &SqlType, notation: &ColumnNotation) -> bool {
             is_usual(value) || value.contains([',', '\'']) && (is_respelled() || respelled().is_err())
         }
         SqlType::Date if value.contains(':') => false,
-        _ => !is_whole && (is_usual(value) || is_respelled()),
+        // `+4915112345678` is no number of milliseconds.
+        _ if is_whole || value.parse::<i64>().is_ok() => false,
+        _ => is_usual(value) || is_respelled(),
     }
 }
 

@@ -16,7 +16,7 @@ pub use dialect::{Dialect, Guesses, begins_with_names, ends_with_totals, has_ret
 pub use encode::{CsvHeader, CsvMarks, Encoder};
 pub use infer::CsvColumns;
 pub use record::{CsvSyntax, blank_lines};
-pub use text_columns::{CsvSample, TextColumns};
+pub use text_columns::CsvSample;
 
 /// The settings that make a [`CsvSyntax`].
 pub const SYNTAX_FIELDS: [&str; 5] = ["delimiter", "quote", "escape", "item_delimiter", "comments"];

@@ -9,6 +9,7 @@ use weir_connector_spec::{Column, SqlType};
 use super::values::{before_value, value_len};
 use crate::infer::{COLUMNS_MAX, TypeEvidence, column, is_exact_double, too_many_columns};
 use crate::text;
+use crate::text_columns::{Cell, TextColumns};
 
 /// Levels of arrays and objects that get a type.
 const DEPTH_MAX: usize = 8;
@@ -32,17 +33,69 @@ enum Shape {
     Mixed,
 }
 
+/// The values at the top of the records that one file begins with.
+#[derive(Debug)]
+pub struct JsonSample {
+    /// The path that messages name.
+    path: String,
+    cells: BTreeMap<String, Vec<Cell>>,
+}
+
+impl JsonSample {
+    fn add(&mut self, record: Map<String, Value>, line: usize) {
+        for (name, value) in record {
+            let text = match value {
+                Value::Null => continue,
+                Value::String(text) => text.trim_ascii().to_owned(),
+                other => other.to_string(),
+            };
+            self.cells.entry(name).or_default().push(Cell { line, text });
+        }
+    }
+}
+
+impl TextColumns {
+    /// `columns` are those of all the samples together. Within arrays and objects a source guesses no dates.
+    pub fn of_json(columns: &[Column], samples: &[JsonSample]) -> TextColumns {
+        let mut found = TextColumns::default();
+        for Column { name, .. } in columns.iter().filter(|of| of.sql_type == SqlType::String) {
+            let mut values = Vec::new();
+            for sample in samples {
+                let cells = sample.cells.get(name).into_iter().flatten();
+                values.extend(cells.map(|cell| (sample.path.as_str(), cell)));
+            }
+            found.add_times(name, &values);
+        }
+        found
+    }
+}
+
 impl JsonColumns {
     /// Counts the records that a file begins with. Damaged ones are left to the job, which reports them.
-    pub fn add_file(&mut self, front: &[u8]) {
-        let mut add = |bytes: &[u8]| record(bytes).iter().for_each(|record| self.add(record, 0));
-        let mut rest = &front[before_value(front)..];
-        while let Some(len) = value_len(rest) {
-            add(&rest[..len]);
-            rest = &rest[len + before_value(&rest[len..])..];
+    pub fn add_file(&mut self, path: &str, front: &[u8]) -> JsonSample {
+        let mut sample = JsonSample { path: path.to_owned(), cells: BTreeMap::new() };
+        let (mut line, mut counted) = (1, 0);
+        let mut add = |at: usize, len: usize| {
+            line += memchr::memchr_iter(b'\n', &front[counted..at]).count();
+            counted = at;
+            if let Some(record) = record(&front[at..at + len]) {
+                self.add(&record, 0);
+                sample.add(record, line);
+            }
+        };
+        let mut at = before_value(front);
+        while let Some(len) = value_len(&front[at..]) {
+            add(at, len);
+            at += len + before_value(&front[at + len..]);
         }
         // A damaged line may have taken all that follow it for its parts.
-        rest.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{")).for_each(add);
+        for line in front[at..].split(|byte| *byte == b'\n') {
+            if line.starts_with(b"{") {
+                add(at, line.len());
+            }
+            at += line.len() + 1;
+        }
+        sample
     }
 
     /// The columns, in the order in which they were first seen.

@@ -10,7 +10,9 @@ use serde_json::{Map, Number, Value, json};
 use weir_operator_api::JsonRows;
 
 use super::{Decoder, Encoder};
+use crate::convert::Conversion;
 use crate::messages::EncodeMessages;
+use crate::notation::Notation;
 use crate::{BadText, Decode, DecodePosition, Encode};
 
 fn schema(columns: &[(&str, &str)]) -> SchemaRef {
@@ -47,6 +49,35 @@ fn check(columns: &[(&str, &str)], text: &str, expected: Expect) {
     let (batches, bad) = decode(&schema(columns), text.as_bytes(), 2);
     let bad = bad.iter().map(|bad| format!("bad line {}: {}\n", bad.position.lines + 1, bad.message));
     expected.assert_eq(&(encode(&batches) + &bad.collect::<String>()));
+}
+
+#[test]
+fn offset_needs_no_colon_at_any_depth() {
+    check(
+        &[("t", "TIMESTAMP"), ("r", "ROW<t TIMESTAMP>"), ("a", "ARRAY<TIMESTAMP>")],
+        r#"{"t":"2031-05-01T06:00-0330","r":{"t":"2031-05-01T06:00:00-0330"},"a":["2031-05-01 06:00+02"]}"#,
+        expect![[r#"
+            {"t":"2031-05-01T09:30:00Z","r":{"t":"2031-05-01T09:30:00Z"},"a":["2031-05-01T04:00:00Z"]}
+        "#]],
+    );
+}
+
+#[test]
+fn date_that_flink_would_not_read_is_read_by_the_pattern_that_its_error_asks_for() {
+    let schema = schema(&[("paid", "DATE")]);
+    let read = |settings: &[(String, weir_core::Value)]| {
+        let settings = settings.iter().cloned().collect();
+        let notation = Notation::read(&weir_core::Settings::new("in", &settings), "json", &schema);
+        let decoder = Decoder::new(Arc::clone(&schema), 100).expect("types fit");
+        let (mut decoder, mut bad) =
+            (decoder.converting(Conversion::Flink).with_notation(&notation), Vec::new());
+        let line = b"{\"paid\":\"19/04/2031\"}\n";
+        decoder.decode(line, &mut DecodePosition::default(), 9, &mut bad).expect("decodes");
+        bad.pop().map_or_else(|| encode(&[decoder.take().expect("a batch")]), |bad| bad.message)
+    };
+    assert!(read(&[]).contains("'weir.source.timestamps', like '{paid: dd/MM/yyyy}'"));
+    let pattern = weir_core::Value::from([("paid", "dd/MM/yyyy".into())]);
+    assert_eq!(read(&[("timestamps".to_owned(), pattern)]), "{\"paid\":\"2031-04-19\"}\n");
 }
 
 #[test]

@@ -5,9 +5,9 @@
 //! for the first of two times, the watermark waits at its beginning, and a window of that hour has the rows
 //! of both. **Source**: Flink fires the windows of a time zone at the same moments (`TimeWindowUtil`).
 
+use weir_core::time_zone::{TimeZone, ZoneClock};
 use weir_core::{Batch, EventTime};
 use weir_graph::time::{ShiftTime, ZoneShift};
-use weir_graph::time_zone::{DayRule, TimeZone};
 use weir_operator_api::{Operator, Output, Progress, Result};
 
 use super::{TimeColumns, event_times};
@@ -23,16 +23,14 @@ impl Shift {
         Shift { zone: shift.zone, by_us: shift.by, columns }
     }
 
-    /// The zone is asked only when a row is of another day than the one before it.
-    fn convert(&self, zone: TimeZone, times: &[i64], convert: impl Fn(&DayRule, i64) -> i64) -> Vec<i64> {
-        let mut rule = zone.rule_at(times.first().copied().unwrap_or(0));
-        let shifted = |time: &i64| {
-            if !rule.covers(*time) {
-                rule = zone.rule_at(*time);
-            }
-            convert(&rule, *time) + self.by_us
-        };
-        times.iter().map(shifted).collect()
+    fn convert(
+        &self,
+        zone: TimeZone,
+        times: &[i64],
+        convert: impl Fn(&mut ZoneClock, i64) -> i64,
+    ) -> Vec<i64> {
+        let mut clock = ZoneClock::new(zone);
+        times.iter().map(|time| convert(&mut clock, *time) + self.by_us).collect()
     }
 }
 
@@ -41,8 +39,8 @@ impl Operator for Shift {
         let times = event_times(&batch)?;
         let shifted = match self.zone {
             None => times.iter().map(|time| time + self.by_us).collect(),
-            Some(ZoneShift::To(zone)) => self.convert(zone, times, DayRule::wall_time),
-            Some(ZoneShift::From(zone)) => self.convert(zone, times, DayRule::instant),
+            Some(ZoneShift::To(zone)) => self.convert(zone, times, ZoneClock::wall_time),
+            Some(ZoneShift::From(zone)) => self.convert(zone, times, ZoneClock::instant),
         };
         out.emit(batch.with_columns(self.columns.add(&batch.records, [shifted])?));
         Ok(Progress::Done)

@@ -85,6 +85,16 @@ fn wall_times_that_are_skipped_or_repeated_are_read_as_flink_reads_them() {
 }
 
 #[test]
+fn winter_days_of_vancouver_begin_at_seven_in_utc() {
+    // 2026-12-12 00:00 UTC.
+    const MIDNIGHT: i64 = 1_797_033_600 * SECOND;
+    let mut runner = shift(ZoneShift::To(zone("America/Vancouver")), 0);
+    let day = [MIDNIGHT, MIDNIGHT + 24 * HOUR - 1];
+    assert_eq!(emitted(&mut runner, &day.map(|time| time + 7 * HOUR))[1], day);
+    assert_eq!(watermark(&mut runner, day[1] + 7 * HOUR), day[1]);
+}
+
+#[test]
 fn watermark_waits_while_an_hour_passes_for_the_first_time() {
     let mut runner = shift(ZoneShift::To(zone("Europe/Berlin")), 0);
     let minutes = [-90, -60, -30, 0, 30, 60]

@@ -131,6 +131,12 @@ impl Decoder {
         {
             return fault(NUMBER_AS_TEXT, at);
         }
+        if let Some(notation) = self.notations.get(index).filter(|_| !conversion.is_exact())
+            && byte(bytes, at) == b'"'
+            && let Some(advice) = unescaped(bytes, at).and_then(|(text, _)| notation.advice(&text))
+        {
+            return fault(advice, at);
+        }
         Err(error)
     }
 }
