@@ -3,9 +3,8 @@
 
 mod carried;
 mod declarations;
-mod derived_ttl;
-mod earlier_plan;
 mod functions;
+mod migrate;
 mod moved;
 mod origin;
 mod padded;
@@ -16,6 +15,7 @@ mod rewind;
 mod running_time;
 mod single_reader;
 mod state;
+mod stored_steps;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +31,7 @@ use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_operator_api::{Split, job_files};
 use weir_proto::{convert, v1};
 
-pub(crate) use self::earlier_plan::{
-    as_planned_earlier, for_older_processes, without_ignored_options, without_pruning,
-};
+pub(crate) use self::migrate::{has_old_steps, in_form_of};
 pub(crate) use self::moved::keep_old_uid;
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output, taken_sessions};
@@ -42,6 +40,7 @@ pub(crate) use self::rewind::{Occasion, Rewound};
 pub(crate) use self::single_reader::detached_snapshots;
 use self::state::judge;
 pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
+pub(crate) use self::stored_steps::{keep_stored_steps, take_keep_steps};
 use super::claims::OutputClaims;
 use super::master::CoordinatorContext;
 use super::preflight::{preflight, store_risk};
@@ -157,25 +156,15 @@ pub(crate) async fn examine(
     wish: Option<RestoreRequest>,
     context: &CoordinatorContext,
 ) -> Result<(PreparedJob, Option<(Origin, RestorePoint)>, Judgement), Vec<Problem>> {
-    let graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
+    let mut graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
+    let keeps_steps = take_keep_steps(&mut graph);
     let graph = with_functions(with_defaults(graph, context), context).await?;
     let graph = declarations::with_declarations(graph, context).await?;
     let mut job = plan(graph, context).await?;
     if let Some(graph) = single_reader::with_chained_watermarks(&job.graph, &job.plan, &context.registry) {
         job = plan(graph, context).await?;
     }
-    let mut collisions = job.claims.problems();
-    collisions.extend(foreign_files(&job.plan, context));
-    collisions.extend(residency::problems(&job.plan, context));
-    collisions.extend(replacing::endless_sources(&job.plan, &context.registry));
-    collisions.extend(super::quiet_sources::problems(&job.plan, &context.registry));
-    collisions.extend(super::mqtt_sessions::problems(&job.plan));
-    if let Some(Err(error)) = job.plan.options.checkpoints.dir.as_ref().map(|url| context.stores.check(url)) {
-        collisions.extend(whole_job("execution.checkpointing.dir", report(&error)));
-    }
-    if !collisions.is_empty() {
-        return Err(collisions);
-    }
+    check_surroundings(&job, context)?;
     // A revision has the models that it was applied with.
     let keeps_functions = matches!(wish, Some(RestoreRequest::Path { .. }));
     let mut occasion = Occasion::Ordered;
@@ -191,11 +180,18 @@ pub(crate) async fn examine(
         None => None,
     };
     let manifest = found.as_ref().map(|(_, point)| &*point.manifest);
-    let (graph, plan_risks) = earlier_plan::settled(&job.graph, manifest);
-    if graph != job.graph {
-        job = plan(graph, context).await?;
+    let mut step_risks = Vec::new();
+    if let Some(manifest) = manifest {
+        let mut graph = job.graph.clone();
+        carried::keep_derived_ttl(&mut graph, manifest);
+        if keeps_steps {
+            step_risks = keep_stored_steps(&mut graph, manifest, &context.registry)?;
+        }
+        if graph != job.graph {
+            job = plan(with_functions(graph, context).await?, context).await?;
+            check_surroundings(&job, context)?;
+        }
     }
-    let (job, ttl_risks) = derived_ttl::settled(job, manifest, context).await?;
     let (job, retraction_risks) = retractions::secured(job, manifest, context).await?;
     let (mut job, clock_risks) = Box::pin(running_time::settled(job, manifest, context)).await?;
     let mut judgement = Judgement::default();
@@ -216,16 +212,31 @@ pub(crate) async fn examine(
     if let Some(found) = &mut found {
         rewind::settle(&job, found, occasion, context.clock.wall_unix_us(), &mut judgement);
     }
-    judgement.risks.extend([plan_risks, ttl_risks, retraction_risks, clock_risks].concat());
+    judgement.risks.extend([step_risks, retraction_risks, clock_risks].concat());
     judgement.risks.extend(single_reader::detached_watermarks(&job.plan, &context.registry));
     Ok((job, found, judgement))
 }
 
-/// The graph with the code and the models that its client has left open.
+/// **Errors**: what the job may not do with its sources and sinks, or on this cluster.
+fn check_surroundings(job: &PreparedJob, context: &CoordinatorContext) -> Result<(), Vec<Problem>> {
+    let mut collisions = job.claims.problems();
+    collisions.extend(foreign_files(&job.plan, context));
+    collisions.extend(residency::problems(&job.plan, context));
+    collisions.extend(replacing::endless_sources(&job.plan, &context.registry));
+    collisions.extend(super::quiet_sources::problems(&job.plan, &context.registry));
+    collisions.extend(super::mqtt_sessions::problems(&job.plan));
+    if let Some(Err(error)) = job.plan.options.checkpoints.dir.as_ref().map(|url| context.stores.check(url)) {
+        collisions.extend(whole_job("execution.checkpointing.dir", report(&error)));
+    }
+    if collisions.is_empty() { Ok(()) } else { Err(collisions) }
+}
+
+/// The graph in today's form, with the code and the models that its client has left open.
 pub(crate) async fn with_functions(
     graph: v1::JobGraph,
     context: &CoordinatorContext,
 ) -> Result<v1::JobGraph, Vec<Problem>> {
+    let graph = migrate::upgraded(graph);
     // A large model is copied beside the checkpoints, whose place may come from the defaults.
     let config = graph.config.clone();
     let graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
@@ -285,6 +296,7 @@ pub(crate) async fn plan(
     graph: v1::JobGraph,
     context: &CoordinatorContext,
 ) -> Result<PreparedJob, Vec<Problem>> {
+    let graph = migrate::upgraded(graph);
     let size = graph.encoded_len();
     if size > GRAPH_BYTES_MAX {
         return Err(whole_job("", format!("the job graph has {size} bytes, {GRAPH_BYTES_MAX} are allowed")));

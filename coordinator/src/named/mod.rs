@@ -20,7 +20,7 @@ pub(crate) use self::connectors::check_connectors;
 pub(crate) use self::forgotten::check_forgotten;
 pub(crate) use self::one_way::reads_once;
 pub(crate) use self::rebuild::{effects_of_discard, effects_of_fresh, examine_build, source_named, ways_on};
-pub(crate) use self::succession::{Rejection, Succession, examine_revision, take_over};
+pub(crate) use self::succession::{Rejection, Succession, examine_revision, keep_steps_if_asked, take_over};
 use crate::job::master::CoordinatorContext;
 use crate::standby_bucket::Bucket;
 

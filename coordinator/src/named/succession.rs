@@ -8,6 +8,7 @@ use weir_checkpoint::store::check_objects;
 use weir_checkpoint::{CheckpointError, Manifest, layout, read_manifest};
 use weir_core::error::report;
 use weir_core::{Problem, RetryHint, Settings};
+use weir_graph::config::KEEP_STEPS;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::NEW_UID;
 use weir_graph::{JobPlan, PlannedOperator};
@@ -20,7 +21,8 @@ use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::submit::{
     Judgement, Occasion, PreparedJob, RestorePoint, RestoreRequest, adapted, discarded_uid, examine,
-    keep_old_uid, owner_of, store_keys, whole_job,
+    has_old_steps, keep_old_uid, keep_stored_steps, owner_of, store_keys, take_keep_steps, whole_job,
+    with_functions,
 };
 use crate::meta::Origin;
 use crate::named_book::{Book, Revision, Source};
@@ -237,6 +239,36 @@ fn occasion(book: &Book, revision: &Revision) -> Occasion {
     }
 }
 
+/// Writes the steps of its state into the graph of a new revision that sets [`KEEP_STEPS`], unless it is
+/// rebuilt. Returns the warning of that.
+pub(crate) async fn keep_steps_if_asked(
+    book: &Book,
+    revision: &Revision,
+    is_rebuilt: bool,
+    graph: &mut v1::JobGraph,
+    context: &CoordinatorContext,
+) -> Result<Vec<Problem>, Rejection> {
+    if !take_keep_steps(graph) || is_rebuilt {
+        return Ok(Vec::new());
+    }
+    let Some((_, manifest)) = read_state(book, revision, graph, context).await? else {
+        return Ok(Vec::new());
+    };
+    let risks = keep_stored_steps(graph, &manifest, &context.registry)?;
+    // The models of a savepoint's job must move into this job's directory.
+    *graph = with_functions(graph.clone(), context).await?;
+    Ok(risks)
+}
+
+/// Weir 0.3 stored revisions with its own plan, and ran them with the steps of 0.2 that their state had.
+/// Nobody has ordered a change of such a revision, so it goes on with those steps.
+fn keep_old_steps(graph: &mut v1::JobGraph, manifest: &Manifest) {
+    let stored = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
+    if has_old_steps(&stored, graph) {
+        graph.config.insert(KEEP_STEPS.to_owned(), "true".to_owned());
+    }
+}
+
 /// Judges the state, and drops what does not fit as far as the user has named it.
 pub(crate) async fn take_over(
     book: &Book,
@@ -245,6 +277,9 @@ pub(crate) async fn take_over(
     context: &CoordinatorContext,
 ) -> Result<Succession, Rejection> {
     let is_new = revision.shown.number > book.state.writer;
+    if !is_new {
+        keep_old_steps(&mut graph, &manifest);
+    }
     let (job, found, mut judgement) = loop {
         let seen = Arc::new(adapted(manifest.clone(), &origin));
         let state = RestoreRequest::Succession(origin.clone(), seen, occasion(book, revision));

@@ -13,6 +13,7 @@ use crate::limits::PARALLELISM_MAX;
 pub mod autoscaler;
 mod budget;
 mod checkpointing;
+mod keep_steps;
 mod letters;
 mod restart;
 mod rewind;
@@ -21,6 +22,7 @@ mod ttl;
 
 pub use budget::{BUDGET_KEYS, BudgetAction, ErrorBudget};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
+pub use keep_steps::KEEP_STEPS;
 pub use letters::{FAIL_ON_FIRST, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
 pub use rewind::{REWIND_WATERMARK, asks_for_rewind, latest_plausible_watermark};
@@ -47,6 +49,7 @@ pub const KEYS: &[Key] = &concat_keys();
 const KEY_COUNT: usize = GENERAL.len()
     + checkpointing::KEYS.len()
     + rewind::KEYS.len()
+    + keep_steps::KEYS.len()
     + restart::KEYS.len()
     + budget::KEYS.len()
     + letters::KEYS.len()
@@ -61,6 +64,7 @@ const fn concat_keys() -> [Key; KEY_COUNT] {
         GENERAL,
         checkpointing::KEYS,
         rewind::KEYS,
+        keep_steps::KEYS,
         restart::KEYS,
         budget::KEYS,
         letters::KEYS,
@@ -237,8 +241,9 @@ impl JobOptions {
         // Checked here with all keys. Their effect is in the settings of the planned operators.
         TtlOptions::read(&settings);
         rewind::check(&settings);
-        let unknown = |problem: &Problem| crate::is_unknown_field(&problem.reason);
-        let (unknown, wrong): (Vec<_>, Vec<_>) = settings.finish().into_iter().partition(unknown);
+        keep_steps::check(&settings);
+        let (unknown, wrong): (Vec<_>, Vec<_>) =
+            settings.finish().into_iter().partition(Problem::is_unknown_field);
         problems.extend(wrong);
         problems.extend(unknown.into_iter().map(|problem| Problem {
             nearest: nearest(&problem.field, KEYS.iter().map(|key| key.name)),

@@ -552,8 +552,6 @@ fn window_rank(settings: &Settings<'_>) -> Rank {
     rank.unwrap_or(if ties == Some(true) { Rank::Rank } else { Rank::RowNumber })
 }
 
-/// The setting by which SQL tells a submission how earlier releases planned the job. No operator reads it.
-pub const EARLIER_PLAN: &str = "earlier_plan";
 /// The setting by which planning tells an operator that its TTL counts running time.
 pub const RUNNING_TIME: &str = "running_time";
 
@@ -578,7 +576,6 @@ impl OperatorKind {
     ) -> Result<OperatorKind, String> {
         let settings = Settings::new(uid, settings);
         settings.allow(RERUNS_KEYS);
-        settings.allow(EARLIER_PLAN);
         settings.allow(RUNNING_TIME);
         settings.allow(RESTATES);
         let mut read = OperatorKind::read(kind, &settings)

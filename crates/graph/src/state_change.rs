@@ -51,7 +51,6 @@ mod span;
 mod updating;
 mod verdict;
 
-pub use derived_ttl::may_have_derived_ttl;
 pub(crate) use derived_ttl::{follow_feeders, is_from_feeder, requested_ttls};
 pub use growth::{Growth, StateBounds, TtlInput, unbounded_state};
 pub use keeping::{KeepingDefaults, keeping_defaults};

@@ -146,10 +146,6 @@ fn read_kind(
     let is_known = is_corrector || KINDS.contains(&operator.kind.as_str());
     let kind = if is_known { OperatorKind::read(&operator.kind, &settings) } else { None };
     if kind.is_some() {
-        // Only where it is given, so that no message offers it to users.
-        if operator.settings.contains_key(crate::descriptor::EARLIER_PLAN) {
-            settings.allow(crate::descriptor::EARLIER_PLAN);
-        }
         problems.extend(settings.finish());
     } else {
         let known: Vec<&str> =

@@ -488,6 +488,12 @@ fn after_expiring_sums(derived_ttl: &str, reader: &str) -> weir_graph::JobPlan {
     support::planned(&text).expect("the job is right")
 }
 
+/// Whether a `changelog` of the plan follows the TTL of its input.
+fn has_derived_ttl(plan: &weir_graph::JobPlan) -> bool {
+    let mut operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    operators.any(|operator| operator.kind == "changelog" && operator.settings.contains_key("feeder"))
+}
+
 #[test]
 fn changelog_keeps_its_rows_for_a_reader_that_never_forgets() {
     for reader in [
@@ -497,11 +503,7 @@ fn changelog_keeps_its_rows_for_a_reader_that_never_forgets() {
     ] {
         let plans =
             ["", ", state_ttl: 1 h"].map(|ttl| after_expiring_sums("enabled", &format!("{reader}{ttl}")));
-        assert_eq!(
-            plans.each_ref().map(weir_graph::state_change::may_have_derived_ttl),
-            [false, true],
-            "{reader}"
-        );
+        assert_eq!(plans.each_ref().map(has_derived_ttl), [false, true], "{reader}");
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn everywhere(operators: &mut [SubmittedOperator]) {
         }
         stop_merging(operator);
         if matches!(operator.kind.as_str(), "group_aggregate" | "top_n" | "upsert_by_key") {
-            // While a cluster has an older release, a flush after each batch is the closest to that.
+            // Stored revisions have this setting too, and would count as changed without it.
             operator.settings.insert("flush_interval".to_owned(), duration(0));
         }
     }

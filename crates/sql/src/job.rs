@@ -9,9 +9,11 @@ use weir_graph::SubmittedOperator;
 use weir_graph::limits::OPERATORS_MAX;
 
 use crate::catalog::{Origin, Table};
-use crate::earlier_plan::PRECISION_SUFFIX;
 use crate::limits::too_many_operators;
 use crate::problem::{Position, Result, SqlProblem};
+
+/// What the uid of a source is followed by in that of the step which cuts its times.
+pub const PRECISION_SUFFIX: &str = "-precision-project";
 
 /// Most bytes of a uid that a name of the script may take.
 const STEM_BYTES_MAX: usize = 120;
@@ -82,7 +84,7 @@ impl JobBuilder {
     }
 
     /// Adds the project that cuts the times of a source to their precision, and returns its uid. That has a
-    /// form of its own, so that the step can be left out again and no other step changes its number.
+    /// form of its own, so that no other step changes its number with a precision.
     pub(crate) fn add_precision(&mut self, source: &str, position: Position, items: Vec<String>) -> String {
         let uid = format!("{source}{PRECISION_SUFFIX}");
         self.positions.insert(uid.clone(), position);

@@ -3,7 +3,6 @@
 //! checked and run like any other job.
 
 pub mod catalog;
-pub mod earlier_plan;
 mod every_change;
 pub mod job;
 pub mod lateness;

@@ -48,7 +48,6 @@ pub use literal::interval_us;
 pub use random::is_random;
 pub(crate) use random::{has_seed, places_of_draws};
 pub(crate) use spelling::{parse_special, parse_test, unit_as_alias};
-pub(crate) use variance::{SPREAD_CALL, earlier_variance};
 pub(crate) use write::probe;
 pub use written_cast::Length;
 

@@ -22,7 +22,6 @@ use keys::{MINI_BATCH, MINI_BATCH_LATENCY, STATE_TTL, TIME_ZONE, Takes};
 #[derive(Clone, Debug, Default)]
 pub struct SessionSettings {
     values: BTreeMap<String, (String, Position)>,
-    plans_as_earlier: bool,
 }
 
 impl SessionSettings {
@@ -71,16 +70,6 @@ impl SessionSettings {
         overruled.map(warning).chain(reorder).collect()
     }
 
-    /// Whether the plan is the one that fits the state of earlier releases: see [`crate::earlier_plan`].
-    pub(crate) fn plans_as_earlier(&self) -> bool {
-        self.plans_as_earlier
-    }
-
-    /// These settings for the plan of earlier releases.
-    pub(crate) fn for_earlier_plan(&self) -> SessionSettings {
-        SessionSettings { plans_as_earlier: true, ..self.clone() }
-    }
-
     /// After how long without rows a split holds no watermark back. **Units**: microseconds.
     pub fn idle_timeout_us(&self) -> Option<i64> {
         self.duration_us(keys::IDLE_TIMEOUT)
@@ -97,14 +86,14 @@ impl SessionSettings {
     }
 
     /// Whether the script asks for joins to be reordered, in whichever mode.
-    pub(crate) fn asks_to_reorder_joins(&self) -> bool {
+    fn asks_to_reorder_joins(&self) -> bool {
         self.get(keys::JOIN_REORDER).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Whether listed tables may be joined in another order than the written one. A stream keeps that order,
     /// because its time attributes and its state depend on it.
     pub(crate) fn reorders_joins(&self) -> bool {
-        self.asks_to_reorder_joins() && self.is_batch() && !self.plans_as_earlier
+        self.asks_to_reorder_joins() && self.is_batch()
     }
 
     /// These settings in the mode `batch`.

@@ -62,12 +62,6 @@ pub fn source_changes(table: &Table) -> bool {
     scan(&declared(table)).has_changes
 }
 
-/// Whether a path is that of a file, and neither a directory nor a pattern.
-#[deprecated(note = "use `weir_connector_spec::path::names_one_file`")]
-pub fn names_one_file(path: &str) -> bool {
-    weir_connector_spec::path::names_one_file(path)
-}
-
 /// Whether reading the table comes to an end.
 pub fn is_bounded(table: &Table) -> bool {
     scan(&declared(table)).is_bounded

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of tests")]
 
 mod advice;
+mod keep_steps;
 mod probation;
 mod rebuild;
 

@@ -1,5 +1,5 @@
 //! Keeps the padded columns of a job in its graph, so that its checkpoints carry them to the next change
-//! (pure). They are no settings: they change no plan, and a process of 0.2 skips them.
+//! (pure). They are no settings: they change no plan.
 
 use prost::Message;
 use weir_checkpoint::Manifest;

@@ -20,7 +20,6 @@ use crate::timeline::EventKind;
 pub(crate) fn note_origin(submitted: &mut JobEvent, origin: &Origin, manifest: &Manifest) {
     submitted.checkpoint_id = manifest.checkpoint.0;
     submitted.origin_job_id = manifest.job.to_string();
-    // A coordinator of 0.2 that takes over finds the job by "checkpoint N of job ID".
     submitted.text += &format!(
         ", which goes on from checkpoint {} of job {} in {}",
         manifest.checkpoint.0, manifest.job, origin.store

@@ -1,7 +1,7 @@
 //! Decides which steps of a submitted job count running time, because no watermark reaches their TTL.
 //!
-//! The choice is written into the graph, so every later plan of the job has it, and a graph of an earlier
-//! release has none. A restored step that counts running time goes on so, since its rows are dated by it.
+//! The choice is written into the graph, so every later plan of the job has it. A restored step that counts
+//! running time goes on so, since its rows are dated by it.
 //! Where a TTL has stood still, its user may rely on the rows, and has to ask.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,6 @@ use weir_graph::state_change::TtlInput;
 
 use super::{PreparedJob, plan, whole_job};
 use crate::job::master::CoordinatorContext;
-use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::plans::as_it_was;
 
 /// What a checkpoint says of a step with state.
@@ -68,8 +67,7 @@ pub(super) async fn settled(
         let obstacle = match choice.as_deref() {
             Some(ENABLED) => None,
             Some(DISABLED) => Some(format!("this key is '{DISABLED}'")),
-            _ if needs_consent => Some("the job keeps the rows of its checkpoint".to_owned()),
-            _ => pending_upgrade(context).await,
+            _ => needs_consent.then(|| "the job keeps the rows of its checkpoint".to_owned()),
         };
         match obstacle {
             None => steps.extend(&timeless),
@@ -85,10 +83,6 @@ pub(super) async fn settled(
     let joins = job.bounds.clock_risks.iter().filter(|(uid, _)| timeless.contains(uid.as_str()));
     risks.extend(joins.filter(|(uid, _)| steps.contains(uid.as_str())).map(|(uid, risk)| risk_of(uid, risk)));
     let mut graph = job.graph.clone();
-    if choice.as_deref() == Some(DISABLED) {
-        // It has had its effect, and the release before would refuse the job for it.
-        graph.config.remove(RUNNING_TIME);
-    }
     graph.config.remove(RUNNING_TIME_STEPS);
     if !steps.is_empty() {
         graph.config.insert(RUNNING_TIME_STEPS.to_owned(), Vec::from_iter(steps).join(","));
@@ -98,16 +92,6 @@ pub(super) async fn settled(
 
 fn risk_of(uid: &str, reason: &str) -> Problem {
     Problem { operator: uid.to_owned(), field: String::new(), reason: reason.to_owned(), nearest: None }
-}
-
-/// Why the job might come to a process that cannot count running time.
-async fn pending_upgrade(context: &CoordinatorContext) -> Option<String> {
-    Some(match older_process_now(context).await? {
-        OlderProcess::Active { who, version } => {
-            format!("{who} has version {version}, which cannot count running time")
-        }
-        OlderProcess::Possible { who } => format!("{who} may run 0.2, which cannot count running time"),
-    })
 }
 
 /// A join stores the event times of its rows even without a TTL.

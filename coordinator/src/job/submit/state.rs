@@ -11,6 +11,7 @@ use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::{PaddedColumn, Verdict, operators_with_state, rewired, verdicts_with_padding};
 use weir_proto::v1::{self, StateFate};
 
+use super::migrate::problems_of_old_steps;
 use super::padded::remembered;
 use super::{PreparedJob, RestorePoint, plan, whole_job};
 use crate::catalog::ConnectorCatalog;
@@ -97,6 +98,7 @@ pub(super) async fn judge(
         Vec::new()
     });
     all.problems.extend(found.iter().flat_map(|verdict| verdict.problems.iter().cloned()));
+    all.problems.extend(problems_of_old_steps(manifest, job, &found));
     all.problems.extend(sources_fit(manifest, &job.plan, &context.registry).await);
     all.problems.extend(sinks_fit(manifest, job, context));
     for Verdict { uid, kind, is_new, new_aggregates, padded, notes, risks, .. } in found {

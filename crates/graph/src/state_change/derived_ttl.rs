@@ -32,11 +32,6 @@ fn has_feeder(operator: &PlannedOperator) -> bool {
     operator.kind == CHANGELOG && operator.settings.contains_key(FEEDER)
 }
 
-/// Whether a `changelog` of the plan follows the TTL of its input. If not, deriving has changed nothing.
-pub fn may_have_derived_ttl(plan: &JobPlan) -> bool {
-    plan.vertices.iter().flat_map(|vertex| &vertex.operators).any(has_feeder)
-}
-
 /// Whether it is a `changelog` that only passes changes on.
 pub(super) fn is_relay(operator: &PlannedOperator) -> bool {
     operator.kind == CHANGELOG

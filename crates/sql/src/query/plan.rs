@@ -304,11 +304,6 @@ impl<'a> Plan<'a> {
         Plan { catalog, settings, zone, nodes: Vec::new(), place: Place::default(), readers, shared, limits }
     }
 
-    /// See [`SessionSettings::plans_as_earlier`].
-    pub(super) fn plans_as_earlier(&self) -> bool {
-        self.settings.plans_as_earlier()
-    }
-
     pub(super) fn into_nodes(self) -> Nodes {
         Nodes(self.nodes, self.readers)
     }

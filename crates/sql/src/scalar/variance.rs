@@ -3,14 +3,11 @@
 
 use weir_expr::MOMENT_PIECES;
 
-use super::aggregate::{AggregatePart, Parts, mean_type};
+use super::aggregate::{Parts, mean_type};
 use super::write::{self, fill, long};
 use super::{Scalar, arithmetic, cast, compare};
 use crate::problem::Result;
 use crate::sql_type::SqlType;
-
-/// How the calls begin that only these variances have.
-pub(crate) const SPREAD_CALL: &str = "sql_spread(";
 
 /// Whether the aggregate of this name, in capitals, is a variance or its root.
 pub(super) fn is_variance(name: &str) -> bool {
@@ -70,44 +67,6 @@ impl Parts<'_> {
         let spread = compare::case(None, vec![is_below], vec![zero, spread], "UTC")?;
         result(name, binary(spread, '/', divisor)?, value)
     }
-}
-
-/// A variance from the rounded sums that the state of Weir 0.2 has. `None` for other aggregates, and where
-/// the sums are still the same. The call has been checked before.
-pub(crate) fn earlier_variance(
-    name: &str,
-    is_running: bool,
-    arguments: &[Scalar],
-    part: &mut dyn FnMut(AggregatePart) -> Scalar,
-) -> Result<Option<Scalar>> {
-    let name = &name.to_uppercase();
-    let [value] = arguments else { return Ok(None) };
-    let is_in_own_type = is_running && is_rounded(&value.sql_type);
-    if !is_variance(name) || is_in_own_type && !value.sql_type.is_integer() {
-        return Ok(None);
-    }
-    let mut parts = Parts { is_distinct: false, part };
-    let double = as_double(value)?;
-    let lost = lost(name);
-    if !is_running && value.sql_type.is_approximate() {
-        let sums = ["HEAD SQUARE", "HEAD", "TAIL SQUARE", "TAIL"].map(|piece| {
-            parts.sum(&write::call("sql_math", &[&double, &write::string(piece)], SqlType::Double))
-        });
-        let count = parts.count(Some(value.clone()));
-        let operands: Vec<&Scalar> = sums.iter().chain([&count, &lost]).collect();
-        return result(name, write::call("sql_split_variance", &operands, SqlType::Double), value).map(Some);
-    }
-    let squares = parts.sum(&fill("sql_math({}, 'SQUARE')", &[&double], SqlType::Double));
-    let sum = parts.sum(&double);
-    let count = parts.count(Some(value.clone()));
-    let mut variance = write::call("sql_variance", &[&squares, &sum, &count, &lost], SqlType::Double);
-    if is_in_own_type {
-        let level = arithmetic::binary(arithmetic::binary(sum.clone(), '*', sum)?, '/', count.clone())?;
-        let template = "CASE WHEN {} = 0 THEN CAST(0 AS DOUBLE) \
-                        ELSE sql_variance({} - floor({}), CAST(0 AS DOUBLE), {}, {}) END";
-        variance = fill(template, &[&variance, &squares, &level, &count, &lost], SqlType::Double);
-    }
-    result(name, variance, value).map(Some)
 }
 
 fn as_double(value: &Scalar) -> Result<Scalar> {

@@ -114,7 +114,7 @@ impl Session {
                 column.sql_type = guessed.clone();
             }
         }
-        // A cluster of 0.2 refuses this setting, so a job has it only if it may need it.
+        // A job has this setting only if it may need it.
         if !found.is_partial && found.guessed_types.keys().all(|name| texts.contains(name)) {
             options.remove("weir.source.usual_nulls");
         }

@@ -14,7 +14,6 @@ use super::declare::{constant, find, once_each};
 use super::lifetimes::bound_upserts;
 use super::{Checked, Preparation, PreparedJob, ResultStream, Step, constants, overwrite};
 use crate::catalog::Table;
-use crate::earlier_plan::{self, EarlierPlan};
 use crate::job::{JobBuilder, texts};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::{self, Corrections, QueryInput, QueryOutput, QueryPlan};
@@ -66,25 +65,6 @@ impl Preparation<'_> {
     }
 
     pub(super) fn plan(&mut self, work: &Work) -> Checked<PlannedJob> {
-        let mut planned = self.plan_in_mode(work)?;
-        let operators = &mut planned.prepared.job.operators;
-        if earlier_plan::may_differ(operators) || self.session.settings.asks_to_reorder_joins() {
-            let for_earlier = self.session.settings.for_earlier_plan();
-            let settings = std::mem::replace(&mut self.session.settings, for_earlier);
-            let earlier = self.plan_in_mode(work);
-            self.session.settings = settings;
-            // The caller of a query attaches its sink to the result of the present plan.
-            let uid_of = |result: &Option<ResultStream>| result.as_ref().map(|result| result.uid.clone());
-            if let Some(earlier) =
-                earlier.ok().filter(|earlier| uid_of(&earlier.result) == uid_of(&planned.result))
-            {
-                EarlierPlan::between(operators, &earlier.prepared.job.operators).attach(operators);
-            }
-        }
-        Ok(planned)
-    }
-
-    fn plan_in_mode(&mut self, work: &Work) -> Checked<PlannedJob> {
         if !matches!(work, Work::Inserts(inserts) if inserts.iter().any(Insert::overwrites)) {
             return self.plan_as_set(work);
         }

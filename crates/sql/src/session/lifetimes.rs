@@ -4,7 +4,7 @@
 //! Behind an operator that forgets keys, `upsert_by_key` forgets them too. A group that has no other readers
 //! takes its rows back itself, as it does before a join, so that no `changelog` keeps them.
 //!
-//! Other changelogs need settings that Weir 0.1 lacks, so `weir_graph` bounds them at submission.
+//! `weir_graph` bounds the other changelogs.
 
 use weir_core::Value;
 use weir_graph::SubmittedOperator;

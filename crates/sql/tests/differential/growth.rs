@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::{Batch, OutputTag, SplitIndex};
 use weir_graph::config::{DERIVED_TTL, ENABLED};
-use weir_graph::state_change::{StateBounds, may_have_derived_ttl, verdicts};
+use weir_graph::state_change::{StateBounds, verdicts};
 use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
 use weir_operator_api::SplitEvent;
 use weir_sql::session::{Session, Step};
@@ -157,13 +157,19 @@ fn changelog_that_has_kept_no_rows_cannot_begin_to() {
     assert!(found.iter().any(|verdict| !verdict.problems.is_empty()));
 }
 
+/// Whether a `changelog` of the plan follows the TTL of its input.
+fn has_derived_ttl(plan: &JobPlan) -> bool {
+    let mut operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    operators.any(|operator| operator.kind == "changelog" && operator.settings.contains_key("feeder"))
+}
+
 #[test]
 fn feeder_with_a_reader_of_upserts_keeps_its_plan() {
     let mut job = job(HAVING, ENABLED);
     let result = job.operators.last().expect("it has a sink").clone();
     job.operators.push(SubmittedOperator { uid: "other".to_owned(), kind: SINKS[0].to_owned(), ..result });
     let shared = weir_graph::plan::plan(&job, &FakeConnectors).expect("both sinks fit");
-    assert_eq!([&plan(HAVING, ENABLED), &shared].map(may_have_derived_ttl), [true, false]);
+    assert_eq!([&plan(HAVING, ENABLED), &shared].map(has_derived_ttl), [true, false]);
 }
 
 #[test]

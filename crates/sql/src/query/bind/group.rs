@@ -306,11 +306,6 @@ pub(super) fn aggregate(
         let call = Call::new(function, argument.into_iter().collect(), result);
         register(Call { is_distinct, filter: filter.clone(), ..call })
     };
-    if rows.plans_as_earlier
-        && let Some(variance) = scalar::earlier_variance(name, call.over.is_some(), &values, &mut part)?
-    {
-        return Ok(variance);
-    }
     let compute = if call.over.is_some() { scalar::running_aggregate } else { scalar::aggregate };
     compute(name, is_distinct, values, &mut part).map_err(|problem| problem.or_at(call.name.span()))
 }

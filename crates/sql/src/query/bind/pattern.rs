@@ -202,7 +202,6 @@ fn expressions(clause: &Clause, sequences: &Sequences, plan: &Plan<'_>) -> Resul
         time,
         zone: plan.zone,
         functions: &plan.catalog.functions,
-        plans_as_earlier: plan.plans_as_earlier(),
         is_in_condition: true,
         argument: None,
     };

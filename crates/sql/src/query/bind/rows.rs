@@ -71,8 +71,6 @@ pub(super) struct Rows<'a> {
     pub(super) externals: &'a BTreeMap<String, External>,
     pub(super) zone: &'a str,
     pub(super) functions: &'a Functions,
-    /// Whether variances are those of earlier releases.
-    pub(super) plans_as_earlier: bool,
     /// The name of the database in use.
     database: &'a str,
 }
@@ -96,7 +94,6 @@ impl<'a> Rows<'a> {
             externals: &plan.catalog.external,
             zone,
             functions,
-            plans_as_earlier: plan.plans_as_earlier(),
             database: &plan.catalog.namespace.current.name,
         }
     }

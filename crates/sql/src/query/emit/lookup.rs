@@ -79,7 +79,7 @@ impl Emitter<'_> {
         for (stored, column) in &lookup.columns {
             if step.needed.contains(&column.name) || read.contains(column.name.as_str()) {
                 columns.push(format!("{} AS {}", quoted(stored), quoted(&input.add_column(column))));
-                if !whole.contains(stored) && !self.settings.plans_as_earlier() {
+                if !whole.contains(stored) {
                     let value = scalar::without_hidden_digits(input.lower(&Scalar::column(column)));
                     input.values.insert(column.name.clone(), value);
                 }

@@ -1,4 +1,4 @@
-//! Which changes reach a sink, times in their precision, and the way back to the plans of Weir 0.2.
+//! Which changes reach a sink, times in their precision, and the plans of batches.
 
 use weir_graph::SubmittedOperator;
 use weir_graph::plan::plan;
@@ -6,7 +6,6 @@ use weir_graph::state_change::verdicts;
 use weir_graph::updating::EVERY_CHANGE;
 
 use super::*;
-use crate::earlier_plan::{EarlierPlan, keep_microseconds};
 
 const SINKS: &str = "
     CREATE TABLE topic (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT) WITH ('connector' = 'upsert-kafka',
@@ -75,7 +74,7 @@ fn conflict_clause_holds_for_new_rows_or_warns() {
 }
 
 #[test]
-fn job_without_the_cut_of_its_times_is_that_of_microseconds() {
+fn times_are_cut_unless_they_have_six_digits() {
     let script = |digits: u8| {
         format!(
             "CREATE TABLE pings (ts TIMESTAMP({digits}), stops ARRAY<ROW<opens TIMESTAMP({digits})>>)
@@ -83,11 +82,9 @@ fn job_without_the_cut_of_its_times_is_that_of_microseconds() {
              INSERT INTO shown SELECT 'all', COUNT(stops) FROM pings GROUP BY ts"
         )
     };
-    let mut cut = operators(&script(3));
-    let columns = setting(&cut, "columns");
+    let columns = setting(&operators(&script(3)), "columns");
     assert!(columns.contains("sql_cut(ts, ") && columns.contains("sql_cut|3"), "{columns}");
-    assert_eq!(keep_microseconds(&mut cut, |_, _| true), ["pings-file_source"]);
-    assert_eq!(cut, operators(&script(6)));
+    assert!(!setting(&operators(&script(6)), "columns").contains("sql_cut"));
 }
 
 #[test]
@@ -186,20 +183,21 @@ fn source_skips_no_row_whose_cut_time_meets_a_condition() {
 }
 
 #[test]
-fn earlier_variance_is_for_jobs_that_had_its_sums() {
-    let insert =
-        |calls: &str| operators(&format!("INSERT INTO shown SELECT page, {calls} FROM clicks GROUP BY page"));
-    let mut present = insert("VAR_POP(id)");
-    let mut earlier = present.clone();
-    EarlierPlan::detach(&mut earlier).expect("the plans differ").apply(&mut earlier);
-    let released = "[sum(sql_math(CAST(id AS DOUBLE), 'SQUARE')) AS sum_id, \
-                    sum(CAST(id AS DOUBLE)) AS sum_id0, count(id) AS count_id]";
-    assert_eq!(setting(&earlier, "aggregates"), released);
-    assert!(setting(&earlier, "columns").contains("sql_variance(sum_id, sum_id0, count_id, 0)"));
-    let differences = EarlierPlan::detach(&mut present).expect("the plans differ");
-    let had_run =
-        [&earlier, &present, &insert("COUNT(id)")].map(|before| differences.was_run_by(before, &present));
-    assert_eq!(had_run, [true, false, false]);
+fn rounded_sums_of_a_variance_are_refused() {
+    let job =
+        |call: &str| planned(&format!("INSERT INTO shown SELECT page, {call} FROM clicks GROUP BY page")).job;
+    // The aggregates that Weir 0.2 had for `VAR_POP(id)`.
+    let mut old = job("COUNT(id) * 2");
+    let aggregates = old.operators.iter_mut().find_map(|operator| operator.settings.get_mut("aggregates"));
+    let Some(weir_core::Value::List(aggregates)) = aggregates else { panic!("it has no aggregates") };
+    let sums =
+        ["sum(sql_math(CAST(id AS DOUBLE), 'SQUARE')) AS sum_id", "sum(CAST(id AS DOUBLE)) AS sum_id0"];
+    aggregates.splice(..0, sums.map(weir_core::Value::from));
+
+    let [old, new] = [old, job("VAR_POP(id)")].map(|job| plan(&job, &FakeConnectors).expect("it is right"));
+    let found = verdicts(&old, &new, &FakeConnectors);
+    let group = found.iter().find(|verdict| verdict.kind == "group_aggregate").expect("it has state");
+    assert!(!group.problems.is_empty(), "{group:?}");
 }
 
 #[test]
@@ -224,31 +222,17 @@ fn key_or_option_without_effect_gives_a_warning() {
     }
 }
 
-/// The present operators of a script, and those that it gets on the state of Weir 0.2.
-fn both_plans(script: &str) -> [Vec<SubmittedOperator>; 2] {
-    let mut job = planned(script).job;
-    let differences = EarlierPlan::detach(&mut job.operators).expect("the plans differ");
-    let present = job.operators.clone();
-    assert!(!differences.was_run_by(&present, &present));
-    differences.apply(&mut job.operators);
-    plan(&job, &FakeConnectors).expect("the earlier plan is a job");
-    let differences = EarlierPlan::between(&present, &job.operators);
-    assert!(differences.was_run_by(&job.operators, &present));
-    [present, job.operators]
-}
-
 const BATCH: &str = "SET 'execution.runtime-mode' = 'batch';
     CREATE TABLE sales (page STRING, id BIGINT) WITH ('connector' = 'filesystem', 'path' = 's', 'format' = 'csv');";
 
 #[test]
-fn batch_sorts_for_a_running_total_unless_its_state_is_that_of_joins() {
+fn batch_sorts_for_a_running_total() {
     let insert = "INSERT INTO shown SELECT page, SUM(id) OVER (PARTITION BY page ORDER BY id) FROM sales";
-    let joins = both_plans(&format!("{BATCH}{insert}"))
-        .map(|operators| operators.iter().filter(|operator| operator.kind == "join").count());
-    assert_eq!(joins, [1, 2]);
+    let operators = operators(&format!("{BATCH}{insert}"));
+    assert_eq!(operators.iter().filter(|operator| operator.kind == "join").count(), 1);
 }
 
-/// A sort holds whole partitions in memory, so it gets no rows that the joins of 0.2 could have spilled.
+/// A sort holds whole partitions in memory, so it gets no rows that joins could spill.
 #[test]
 fn running_total_sorts_only_its_subtotals_and_leaves_other_functions_their_plans() {
     let insert = "INSERT INTO shown SELECT page,
@@ -261,7 +245,7 @@ fn running_total_sorts_only_its_subtotals_and_leaves_other_functions_their_plans
 }
 
 #[test]
-fn batch_avoids_a_cross_product_on_request_unless_its_state_has_one() {
+fn batch_avoids_a_cross_product_on_request() {
     let reorder = "SET 'table.optimizer.join-reorder-enabled' = 'true';";
     let insert = "INSERT INTO shown SELECT a.page, b.id FROM sales a, sales b, sales c
         WHERE c.page = a.page AND b.id = c.id";
@@ -271,8 +255,7 @@ fn batch_avoids_a_cross_product_on_request_unless_its_state_has_one() {
         };
         operators.iter().filter(has_no_key).count()
     };
-    let [present, earlier] = both_plans(&format!("{BATCH}{reorder}{insert}"));
-    assert_eq!([products(&present), products(&earlier)], [0, 1]);
+    assert_eq!(products(&operators(&format!("{BATCH}{reorder}{insert}"))), 0);
     assert_eq!(products(&operators(&format!("{BATCH}{insert}"))), 1);
     let stream = planned(&format!("{BATCH}{reorder} RESET 'execution.runtime-mode'; {insert}"));
     assert_eq!(products(&stream.job.operators), 1);

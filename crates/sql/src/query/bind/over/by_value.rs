@@ -66,7 +66,7 @@ impl Binder<'_> {
                               before it in its partition, and updates its results";
                 self.warnings.push(SqlProblem::new(window.at, reason));
             }
-            let may_sort = window.pairs_rows() && self.is_batch(node) && !self.plan.plans_as_earlier();
+            let may_sort = window.pairs_rows() && self.is_batch(node);
             node = self.at(window.at, |binder| match window.reach {
                 Reach::Frame(Frame::Rows(rows)) if may_sort => binder.over_sorted_rows(node, window, rows),
                 _ if may_sort && window.calls.iter().all(has_subtotals) => {

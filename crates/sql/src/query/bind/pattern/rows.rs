@@ -27,8 +27,6 @@ pub(super) struct MatchRows<'a> {
     pub(super) time: (&'a Column, bool),
     pub(super) zone: &'a str,
     pub(super) functions: &'a Functions,
-    /// Whether variances are those of earlier releases.
-    pub(super) plans_as_earlier: bool,
     pub(super) is_in_condition: bool,
     /// Inside an argument of navigation or of an aggregate: the variable that it has read so far.
     pub(super) argument: Option<Option<String>>,
@@ -280,11 +278,6 @@ impl MatchRows<'_> {
             )
         };
         let values = self.arguments(&exprs)?;
-        if self.plans_as_earlier
-            && let Some(variance) = scalar::earlier_variance(&call.name, true, &values, &mut part)?
-        {
-            return Ok(variance);
-        }
         scalar::running_aggregate(&call.name, call.is_distinct, values, &mut part)
     }
 }
