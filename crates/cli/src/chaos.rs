@@ -34,7 +34,7 @@ pub(crate) const NAME: &str = "chaos";
 /// Tells a coordinator or worker that it belongs to a test.
 const NODE: &str = "WEIR_CHAOS_NODE";
 
-/// The command. It is no variant of `Command`, which other programs match exhaustively.
+/// The command.
 pub(crate) fn command() -> clap::Command {
     ChaosOptions::command()
 }

@@ -37,8 +37,7 @@ pub(crate) fn parse(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
         std::iter::successors(Some(&matches), |outer| outer.subcommand().map(|(_, own)| own)).last();
     let file = innermost.and_then(|own| own.try_get_one::<PathBuf>(OTHER_SPELLING).ok()?.cloned());
     let Some(file) = file else { return Ok(matches) };
-    // The structs of options are released, and cannot get a second field. So the line is parsed again, with
-    // the file as the default of the field that they have.
+    // Parsed again with the file as the default of the declared argument, so that commands read one field.
     let file: &'static Path = Box::leak(file.into_boxed_path());
     with_both_spellings(Arguments::command(), "weir", Some(file)).try_get_matches_from(words)
 }
@@ -84,14 +83,6 @@ mod tests {
 
     fn parsed(line: &str) -> Result<ArgMatches, clap::Error> {
         parse(&Vec::from_iter(line.split(' ').map(OsString::from)))
-    }
-
-    #[test]
-    fn options_without_a_field_are_read() {
-        let worker = parsed("weir worker --memory-limit 512MiB").expect("it is right");
-        assert_eq!(crate::servers::memory_limit(&worker), Some(512 << 20));
-        let backtest = parsed("weir rules backtest job.yaml --label is_fraud").expect("it is right");
-        assert_eq!(crate::rules::arguments::label(&backtest), Some("is_fraud"));
     }
 
     #[test]

@@ -45,7 +45,7 @@ struct ControllerOptions {
     scale_down_delay: Duration,
 }
 
-/// The command. It is no variant of `Command`, which other programs match exhaustively.
+/// The command.
 pub(crate) fn command() -> clap::Command {
     ControllerOptions::command()
 }

@@ -14,24 +14,19 @@ use weir_operator_api::BadRecord;
 
 use self::arguments::{DlqCommand, FilterOptions, ListOptions, PlaceOptions, ReplayOptions, ShowOptions};
 use self::listing::Listing;
-use crate::arguments::{COORDINATOR_DEFAULT, JobFile};
+use crate::arguments::JobFile;
 use crate::job_file::{self, Language};
 use crate::named::declared;
 use crate::output::{line, number, warning};
 
-/// `weir dlq`, with the default coordinator.
-pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
-    run_at(command, COORDINATOR_DEFAULT).await
-}
-
 /// `weir dlq`. The coordinator is asked about a job that is named by its id, and for a script that uses its
 /// catalog.
-pub async fn run_at(command: DlqCommand, coordinator: &str) -> anyhow::Result<()> {
+pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
     let (DlqCommand::List(ListOptions { place, .. })
     | DlqCommand::Show(ShowOptions { place, .. })
     | DlqCommand::Replay(ReplayOptions { place, .. })) = &command;
     let Some(prefix) = job_id(place) else {
-        let places = places(place, coordinator).await?;
+        let places = places(place).await?;
         return run_on(command, &places).await;
     };
     if let DlqCommand::Replay(ReplayOptions { again: false, dry_run: false, .. }) = command {
@@ -40,7 +35,7 @@ pub async fn run_at(command: DlqCommand, coordinator: &str) -> anyhow::Result<()
              the rows that a restart has repeated: confirm with --again"
         );
     }
-    let mut client = connection::connect(coordinator).await?;
+    let mut client = connection::connect(&place.coordinator).await?;
     let job_id = jobs::find(&mut client, prefix).await?;
     let job = jobs::details(&mut client, &job_id).await?;
     let kept = KeptLetters::fetch(&mut client, &job_id).await?;
@@ -77,10 +72,10 @@ fn job_id(options: &PlaceOptions) -> Option<&str> {
     (name != "-" && !name.contains('/') && !has_extension).then_some(name)
 }
 
-async fn places(options: &PlaceOptions, coordinator: &str) -> anyhow::Result<Places> {
+async fn places(options: &PlaceOptions) -> anyhow::Result<Places> {
     let Some(file) = options.job.clone() else { return Places::find(None, options.letters.as_deref()) };
     let named = JobFile { file, parallelism: None, definitions: options.definitions.clone() };
-    Places::find(Some(read_job(&named, coordinator).await?), options.letters.as_deref())
+    Places::find(Some(read_job(&named, &options.coordinator).await?), options.letters.as_deref())
 }
 
 /// The job of a job file or a script.

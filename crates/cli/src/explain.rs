@@ -14,7 +14,7 @@ pub(crate) const NAME: &str = "explain";
 pub(crate) const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/error_pages.rs"));
 const ABOUT_LINKS: &str = "See also; the web UI's address serves the paths:";
 
-/// The command. It is no variant of `Command`, which other programs match exhaustively.
+/// The command.
 pub(crate) fn command() -> clap::Command {
     let code = Arg::new("code").value_name("CODE").help("The code, such as sink-io. Default: list all codes");
     clap::Command::new(NAME).about("Explain an error code: what has happened, and what to try").arg(code)

@@ -126,7 +126,7 @@ pub fn main() -> ! {
             } else {
                 tokens::of_client(arguments.token_file.as_deref())?
             };
-            network::configure_with_token(&arguments.tls, token.as_deref())?;
+            network::configure(&arguments.tls, token.as_deref())?;
         }
         let result = runtime.block_on(execute(arguments.command, &matches));
         // Does not wait for tasks that were asked to end and did not.
@@ -159,7 +159,7 @@ async fn execute(mut command: Command, matches: &ArgMatches) -> anyhow::Result<(
     residency::enforce(matches);
     rewind::define(&mut command, matches);
     if !serves_others {
-        weir::kit::secret::trust_jobs();
+        weir::secret::trust_jobs();
     }
     match matches.subcommand() {
         Some((standby::NAME, own)) => return standby::run(own).await,
@@ -182,7 +182,7 @@ async fn execute(mut command: Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Coordinators(options) => coordinators::run(&options).await,
         Command::Worker(worker) => match worker.command {
             Some(command) => workers::run(command).await,
-            None => servers::worker_within(worker.options, servers::memory_limit(matches)).await,
+            None => servers::worker(worker.options).await,
         },
         Command::Local(local) => match local.command {
             Some(LocalCommand::Run(options)) => either_language::local(options).await,
@@ -194,17 +194,15 @@ async fn execute(mut command: Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::List(options) => client::list(&options).await,
         Command::Info(options) => client::info(&options).await,
         Command::Events(options) => events::run(&options).await,
-        Command::Cancel(options) if named::cancels_rebuild(matches) => {
-            named::cancel_rebuild(&options.job).await
-        }
+        Command::Cancel(options) if options.rebuild => named::cancel_rebuild(&options.job).await,
         Command::Cancel(options) => client::cancel(&options).await,
         Command::Publish(options) => client::publish(&options).await,
         Command::Stop(options) => client::stop(&options).await,
         Command::Savepoint(options) => client::savepoint(&options).await,
         Command::Checkpoint(options) => client::checkpoint(&options).await,
         Command::Rescale(options) => client::rescale(&options).await,
-        Command::Rules(command) => rules::run_with(command, rules::arguments::label(matches)).await,
-        Command::Dlq(command) => dlq::run_at(command, dlq::arguments::coordinator(matches)).await,
+        Command::Rules(command) => rules::run(command).await,
+        Command::Dlq(command) => dlq::run(command).await,
         #[cfg(feature = "kafka")]
         Command::Txn(TransactionCommand::List(options)) => transactions::list(&options).await,
         #[cfg(feature = "kafka")]

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
+use clap::{ArgMatches, FromArgMatches, Subcommand};
 use weir_client::jobs::absolute_directory;
 use weir_client::named::NamedJobs;
 use weir_graph::config::REWIND_WATERMARK;
@@ -23,8 +23,6 @@ use self::watch::{cause, follow_reread, follow_revision, is_settled, show_end};
 use crate::arguments::JobOptions;
 use crate::output::{line, warning};
 use crate::{check, rewind};
-
-const CANCEL_FLAG: &str = "rebuild";
 
 pub(crate) fn commands() -> Vec<clap::Command> {
     let all = NamedCommand::augment_subcommands(clap::Command::new("weir"));
@@ -60,18 +58,6 @@ pub(crate) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
             show_end(&mut jobs, &job.name, &wait, is_done).await
         }
     }
-}
-
-/// The flag of `weir cancel`, whose released struct of options can get no field for it.
-pub(crate) fn cancel_flag() -> Arg {
-    let help = "Cancel only the rebuild, rewind or reread of a named job, which goes on as it was";
-    let flag = Arg::new(CANCEL_FLAG).long(CANCEL_FLAG).action(ArgAction::SetTrue);
-    flag.conflicts_with("abandon_output").help(help)
-}
-
-/// Whether a command line with `weir cancel` has [`cancel_flag`].
-pub(crate) fn cancels_rebuild(matches: &ArgMatches) -> bool {
-    matches.subcommand().is_some_and(|(_, own)| own.get_flag(CANCEL_FLAG))
 }
 
 /// `weir cancel --rebuild`.

@@ -20,15 +20,11 @@ pub(crate) const HTTP_CONNECTIONS_MAX: u64 = 1024;
 /// The same for `weir gateway`, which does nothing else.
 pub(crate) const GATEWAY_CONNECTIONS_MAX: u64 = 8192;
 
-/// Takes the files from the arguments, and what is missing there from the environment.
+/// Takes the files from the arguments, and what is missing there from the environment. A client with a token
+/// needs no certificate of its own.
 ///
 /// **Errors**: some are named, and others not.
-pub fn configure(options: &TlsOptions) -> anyhow::Result<()> {
-    configure_with_token(options, None)
-}
-
-/// As [`configure`], for a client with a token. It needs no certificate of its own.
-pub(crate) fn configure_with_token(options: &TlsOptions, token: Option<&str>) -> anyhow::Result<()> {
+pub(crate) fn configure(options: &TlsOptions, token: Option<&str>) -> anyhow::Result<()> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     token.map(connection::use_token).transpose()?;
     match (completed(options, variable), token) {

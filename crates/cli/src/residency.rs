@@ -1,4 +1,4 @@
-//! The flag `--residency`. It is no field of the servers' options, which other programs construct.
+//! The flag `--residency`. Several servers have it, and it holds for the whole process.
 
 use clap::{Arg, ArgMatches};
 use weir_core::residency::{self, Residency};

@@ -1,5 +1,4 @@
-//! The flag `--rewind-watermark`. It sets a configuration key, so the released structs of options need no
-//! field for it.
+//! The flag `--rewind-watermark`. It sets a configuration key of the job.
 
 use clap::{Arg, ArgAction, ArgMatches};
 use weir_graph::config::REWIND_WATERMARK;

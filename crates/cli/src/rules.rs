@@ -20,11 +20,6 @@ use crate::output::{line, warning};
 
 /// `weir rules`.
 pub async fn run(command: RulesCommand) -> anyhow::Result<()> {
-    run_with(command, None).await
-}
-
-/// `weir rules`, with the `--label` of a backtest.
-pub(crate) async fn run_with(command: RulesCommand, label: Option<&str>) -> anyhow::Result<()> {
     match command {
         RulesCommand::List(choice) => {
             let job = find(&choice).await?;
@@ -47,7 +42,7 @@ pub(crate) async fn run_with(command: RulesCommand, label: Option<&str>) -> anyh
             change(&job, |history| history.rollback(&rule, to)).await?
         }
         RulesCommand::Off { job, rule } => change(&job, |history| history.off(&rule)).await?,
-        RulesCommand::Backtest(options) => backtest::run(&options, label).await?,
+        RulesCommand::Backtest(options) => backtest::run(&options).await?,
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ struct StateOptions {
     definitions: Vec<(String, String)>,
 }
 
-/// The command. It is no variant of [`Command`], which other programs match exhaustively.
+/// The command.
 pub(crate) fn command() -> clap::Command {
     StateOptions::command()
 }

@@ -82,7 +82,7 @@ pub(crate) fn of_client(file: Option<&Path>) -> anyhow::Result<Option<String>> {
 
 /// The token of `--admin-token-file`. Jobs can then no longer read the file as a secret.
 pub(crate) fn of_admin(file: &Path) -> anyhow::Result<String> {
-    weir::kit::secret::hide_token(file);
+    weir::secret::hide_token(file);
     let token = read(file)?;
     ensure!(
         token.len() >= ADMIN_TOKEN_CHARS_MIN

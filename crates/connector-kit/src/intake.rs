@@ -6,7 +6,6 @@ use weir_core::{Batch, ChangeKind};
 use weir_operator_api::{BadRecord, JsonRows, Result};
 
 use crate::change_buffer::Refusal;
-use crate::split_updates::SplitUpdates;
 
 /// A writer that collects rows in a buffer.
 #[async_trait]
@@ -45,12 +44,6 @@ pub async fn take_rows<C: Collector>(
         }
     }
     Ok(intake.bad)
-}
-
-/// As [`take_rows`], for a writer without a [change buffer](crate::change_buffer).
-pub async fn take<C: Collector>(collector: &mut C, batch: &Batch, is_sure: bool) -> Result<Vec<BadRecord>> {
-    let refusals = take_rows(collector, batch, is_sure).await?;
-    Ok(refusals.into_iter().map(|refusal| refusal.record).collect())
 }
 
 /// What the collector knows of its table.
@@ -103,30 +96,5 @@ impl Intake<'_> {
         }
         self.row += 1;
         Ok(())
-    }
-
-    /// As [`Intake::settle_row`], for a writer that pairs the halves of updates itself, as those written
-    /// for Weir 0.2 do. `cancel_retraction` says whether its buffer still had the `-U` of a refused `+U`.
-    ///
-    /// **Errors**: those of [`SplitUpdates::refused`].
-    pub fn settle(
-        &mut self,
-        taken: Result<(), String>,
-        key: &[u8],
-        split: &mut SplitUpdates,
-        cancel_retraction: impl FnOnce() -> bool,
-    ) -> Result<()> {
-        match (&taken, self.kind()) {
-            (Ok(()), _) => split.accepted(key),
-            (Err(_), _) if self.view != View::Sure => {}
-            (Err(reason), ChangeKind::UpdateAfter) => {
-                if !cancel_retraction() {
-                    split.refused(key, reason)?;
-                }
-            }
-            (Err(_), ChangeKind::Insert) => split.warn_of_refusal(),
-            (Err(_), ChangeKind::UpdateBefore | ChangeKind::Delete) => {}
-        }
-        self.settle_row(taken)
     }
 }

@@ -73,12 +73,6 @@ pub trait Catalog {
         Ok(())
     }
 
-    /// [`Catalog::check_area`] without a radius. Released programs reach it through a gateway's settings.
-    #[doc(hidden)]
-    fn check_polygon(&self, text: &str) -> Result<(), String> {
-        self.check_area(text, 0.0)
-    }
-
     /// What a process function declares with this configuration, whose problems it records in `config`.
     fn process_function(
         &self,

@@ -8,12 +8,6 @@ pub const INPUTS_MAX: usize = 100;
 /// Most inputs of all operators together. An input becomes at most two exchanges, and workers refuse a plan
 /// with more than 4,000.
 pub const ALL_INPUTS_MAX: usize = 2_000;
-/// Bytes that an expression may always have.
-#[deprecated(note = "the limit is `weir_expr::TEXT_BYTES_MAX`, which is higher")]
-pub const EXPRESSION_BYTES_MAX: usize = 16 * 1024;
-/// Nesting that an expression may always have.
-#[deprecated(note = "the limit is `weir_expr::DEPTH_MAX`, which is higher")]
-pub const EXPRESSION_DEPTH_MAX: usize = 50;
 /// Most bytes of a submitted job graph or document.
 pub const GRAPH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Deepest nesting of settings.

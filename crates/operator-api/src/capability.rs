@@ -38,6 +38,7 @@ capabilities! {
     as_async_resume: AsyncResume,
     as_deferring: Deferring,
     as_row_keeper: RowKeeper,
+    as_result_holder: ResultHolder,
     as_coordinated: Coordinated,
     as_lazy_restore: LazyRestore,
 }

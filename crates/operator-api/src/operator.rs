@@ -13,7 +13,7 @@ use weir_state::{FrozenTable, KeyedContext, StateStores, StateTable};
 
 use crate::bad_record::BadRecord;
 use crate::call::CalleeFactories;
-use crate::capability::{Request, ResultHolder};
+use crate::capability::Request;
 use crate::lookup::LookupFactories;
 use crate::process::ProcessFactories;
 use crate::{Gauges, OperatorError, Result};
@@ -256,11 +256,4 @@ pub trait Operator: Send {
     /// Hands out the [capabilities](crate::capability) that it implements. The answer never changes, and
     /// must cost nothing.
     fn provide<'a>(&'a mut self, _request: Request<'_, 'a>) {}
-
-    /// The operator as a [`ResultHolder`], if it is one. An operator that wraps another forwards this call.
-    /// It is separate from [`Operator::provide`] because a new variant of [`Request`] would break released
-    /// programs.
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        None
-    }
 }

@@ -14,7 +14,7 @@ use arrow_schema::SchemaRef;
 use weir_core::planted::planted;
 use weir_core::{Batch, ChangeKind, Changes, EventTime, Inserts, metric};
 use weir_graph::descriptor::{self, Feeder};
-use weir_operator_api::capability::ResultHolder;
+use weir_operator_api::capability::{Request, ResultHolder};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
 use weir_state::{ByteSlices, FrozenTable, StateTable, steps};
@@ -147,8 +147,10 @@ impl Operator for Changelog {
         self.kept.state().size_bytes()
     }
 
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        Some(self)
+    fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
+        if let Request::ResultHolder(slot) = request {
+            *slot = Some(self);
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use weir_core::batch::{CHANGE_COLUMN, is_changing};
 use weir_core::key_hash::{hash_columns, is_key_type};
 use weir_core::{Batch, ChangeKind, Changes, EventTime};
 use weir_graph::OperatorKind;
-use weir_operator_api::capability::{Request, ResultHolder};
+use weir_operator_api::capability::Request;
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
 use weir_state::{FrozenTable, StateTable};
 
@@ -213,10 +213,6 @@ impl Operator for EveryChange {
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
         self.inner.provide(request);
-    }
-
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        self.inner.as_result_holder()
     }
 }
 

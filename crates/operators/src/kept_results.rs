@@ -26,7 +26,7 @@ use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::OperatorKind;
 use weir_graph::call::kept::KeptResults;
 use weir_graph::time::TimeOperator;
-use weir_operator_api::capability::{Request, ResultHolder};
+use weir_operator_api::capability::Request;
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
 use weir_state::{ByteSlices, FrozenTable, KeyIds, KeyedMemory, StateTable};
@@ -416,10 +416,6 @@ impl Operator for Keeper {
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
         self.operator.provide(request);
-    }
-
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        self.operator.as_result_holder()
     }
 }
 

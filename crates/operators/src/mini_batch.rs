@@ -273,13 +273,11 @@ impl<F: Folded> Operator for MiniBatch<F> {
     }
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
-        if let Request::Deferring(slot) = request {
-            *slot = Some(self);
+        match request {
+            Request::Deferring(slot) => *slot = Some(self),
+            Request::ResultHolder(slot) => *slot = Some(self),
+            _ => {}
         }
-    }
-
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        Some(self)
     }
 }
 

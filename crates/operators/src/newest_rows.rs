@@ -153,13 +153,11 @@ impl Operator for NewestRows {
     }
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
-        if let Request::RowKeeper(slot) = request {
-            *slot = Some(self);
+        match request {
+            Request::RowKeeper(slot) => *slot = Some(self),
+            Request::ResultHolder(slot) => *slot = Some(self),
+            _ => {}
         }
-    }
-
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        Some(self)
     }
 }
 

@@ -17,7 +17,7 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::DataType;
 use weir_core::batch::with_event_time;
 use weir_core::{Batch, Clock, EventTime, KeyGroupRange};
-use weir_operator_api::capability::{Deferring, Request, ResultHolder};
+use weir_operator_api::capability::{Deferring, Request};
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::{FrozenTable, StateTable};
@@ -202,10 +202,6 @@ impl Operator for RunningTime {
             Request::Deferring(slot) => *slot = Some(self),
             request => self.inner.provide(request),
         }
-    }
-
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        self.inner.as_result_holder()
     }
 }
 

@@ -146,11 +146,6 @@ impl Layout {
         &self.schema
     }
 
-    /// The type of the last column.
-    pub fn last_type(&self) -> &DataType {
-        &self.columns.last().expect("a table has columns").data_type
-    }
-
     fn incompatible(&self, message: impl std::fmt::Display) -> StateError {
         let name = self.name();
         StateError::incompatible(format!("table '{name}' of the checkpoint cannot be restored: {message}"))

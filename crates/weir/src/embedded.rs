@@ -13,17 +13,12 @@ use weir_client::connection::{self as client, Client};
 use weir_coordinator::{AtShutdown, CoordinatorConfig, MetricsRender};
 use weir_core::Clock;
 use weir_operator_api::SystemClock;
-use weir_proto::v1;
 use weir_worker::WorkerConfig;
 
 use crate::Engine;
 
-/// Time between two checks whether the worker is registered.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long tasks run without the coordinator of their own process.
 const LEASE: Duration = Duration::from_secs(3600);
-/// Time between two tries to connect to a coordinator.
-pub const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest time to wait for the worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -213,21 +208,4 @@ impl Cluster {
 
 fn not_registered() -> anyhow::Error {
     anyhow!("the worker did not register with the coordinator within {} s", WORKER_TIMEOUT.as_secs())
-}
-
-/// Waits until a worker of this process is registered.
-pub async fn wait_for_worker(client: &mut Client, clock: &dyn Clock) -> anyhow::Result<v1::WorkerDetails> {
-    let started = clock.monotonic();
-    loop {
-        let request = v1::GetClusterRequest {};
-        let answer = client.get_cluster(request).await.map_err(|status| client::refused(&status))?;
-        let mut workers = answer.into_inner().workers.into_iter();
-        if let Some(worker) = workers.find(|worker| worker.process_id == std::process::id()) {
-            return Ok(worker);
-        }
-        if clock.monotonic() - started > WORKER_TIMEOUT {
-            return Err(not_registered());
-        }
-        clock.sleep(POLL_INTERVAL).await;
-    }
 }

@@ -1,35 +1,34 @@
-//! What the library takes from the inner crates. Each module names what the manual teaches. The rest of its
-//! crate is hidden, and stays because released programs may use it.
+//! What the library takes from the inner crates: the items that the manual teaches, and the types in their
+//! signatures.
 
 /// The contracts of sources, sinks and lookup tables.
 ///
 /// A factory checks settings in the coordinator, and makes the readers, writers or tables on the workers.
 /// [`EngineBuilder`](crate::EngineBuilder) registers it.
 pub mod api {
-    #[doc(hidden)]
-    pub use weir_operator_api::*;
     pub use weir_operator_api::{
-        BackgroundDelivery, BadRecord, CommitContext, Committable, CommittedCut, OperatorError,
-        PreparedOutput, ReaderContext, Registry, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory,
-        SinkReport, SinkState, SinkWriter, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
-        SplitStart, WriteAheadLog, connector, division, lookup,
+        BackgroundDelivery, BadRecord, CommitContext, CommitControl, CommitLease, Committable, CommittedCut,
+        Gauges, MemoryBudget, OperatorError, OutputPiece, PinnedOutput, PreparedItem, PreparedOutput,
+        ReaderContext, Registry, Reservation, Result, RetiredReader, SinkCommitter, SinkContext, SinkCut,
+        SinkFactory, SinkLeftovers, SinkReport, SinkState, SinkWriter, SourceEvent, SourceFactory,
+        SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall, StateScope, StateTable,
+        WriteAheadLog, connector, division, lookup, places, promotion, reconcile, rehearsal, replay,
+        shared_log, sink, source,
     };
 }
 
 /// Submits and commands the jobs of a cluster, as the command line does.
 pub mod client {
-    #[doc(hidden)]
-    pub use weir_client::*;
     pub use weir_client::{connection, jobs, submission};
 }
 
 /// Batches, settings and ids, which the traits of [`api`] take and return.
 pub mod core {
-    #[doc(hidden)]
-    pub use weir_core::*;
     pub use weir_core::{
-        Batch, ChangeKind, CheckpointId, Clock, EventTime, JobId, OperatorUid, Problem, Settings, SplitIndex,
-        SubtaskIndex, Value,
+        ArrivalTimes, AttemptNumber, Batch, ChangeKind, Changes, CheckpointId, Clock, ErrorDomain, EventTime,
+        FencingToken, Incarnation, Inserts, JobId, KeyGroup, KeyGroupRange, OperatorUid, Problem, Provenance,
+        ProvenanceBuilder, RetryHint, RowKeys, Settings, SinkInput, SourceRecord, SplitIndex, SubtaskIndex,
+        Value,
     };
 }
 
@@ -44,10 +43,9 @@ pub mod core {
 /// let builder = weir::Engine::builder().connector(&ECHO);
 /// ```
 pub mod spec {
-    #[doc(hidden)]
-    pub use weir_connector_spec::*;
     pub use weir_connector_spec::{
-        Accepts, Connector, Declared, Draft, Kind, Scan, Setting, SqlTable, TableRules, Takes, option,
-        setting,
+        Accepts, Column, Connector, Connectors, Declared, Draft, EmbedFiles, Format, FromSetting, Groups,
+        Kind, Metadata, MetadataColumn, Options, OwnTable, Position, RecordPart, Result, Scan, Setting,
+        SqlProblem, SqlTable, SqlType, TableRules, Takes, option, reference, setting,
     };
 }

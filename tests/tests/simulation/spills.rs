@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use weir_core::{Batch, EventTime};
 use weir_graph::PlannedOperator;
-use weir_operator_api::capability::{Request, ResultHolder};
+use weir_operator_api::capability::Request;
 use weir_operator_api::{FrozenTable, Operator, OperatorContext, Output, Progress, Result, StateTable};
 use weir_worker::WorkerConfig;
 use weir_worker::task::build::CreateOperator;
@@ -80,9 +80,5 @@ impl Operator for Spilling {
 
     fn provide<'a>(&'a mut self, request: Request<'_, 'a>) {
         self.0.provide(request)
-    }
-
-    fn as_result_holder(&mut self) -> Option<&mut dyn ResultHolder> {
-        self.0.as_result_holder()
     }
 }

@@ -286,6 +286,8 @@ impl Operator for Ranges {
             }
             // A keyed operator follows an exchange, and its instances are restored before any input.
             Request::SplitTracker(_) | Request::LazyRestore(_) => {}
+            // Only the wrapper that restates a result asks, and it is inside each instance.
+            Request::ResultHolder(_) => {}
         }
     }
 }

@@ -2,35 +2,18 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 
 use crate::arguments::{COORDINATOR_DEFAULT, definition};
-
-const COORDINATOR: &str = "coordinator";
-
-/// `-m`. It is no field of [`PlaceOptions`], which other programs construct.
-fn coordinator_option() -> Arg {
-    let option = Arg::new(COORDINATOR).short('m').long(COORDINATOR).value_name("HOST:PORT");
-    option.default_value(COORDINATOR_DEFAULT).help("With a job's name or id: the address of its coordinator")
-}
-
-/// The value of `-m` in a whole command line of `weir dlq`.
-pub(crate) fn coordinator(matches: &ArgMatches) -> &str {
-    let own = matches.subcommand_matches("dlq").and_then(ArgMatches::subcommand);
-    own.and_then(|(_, own)| own.get_one(COORDINATOR)).map_or(COORDINATOR_DEFAULT, String::as_str)
-}
 
 /// Commands for dead letters.
 #[derive(Subcommand, Debug)]
 pub enum DlqCommand {
     /// Count dead letters by code and operator.
-    #[command(arg(coordinator_option()))]
     List(ListOptions),
     /// Show one dead letter with its original record.
-    #[command(arg(coordinator_option()))]
     Show(ShowOptions),
     /// Have the original records processed again: write them to their topic, or to a file.
-    #[command(arg(coordinator_option()))]
     Replay(ReplayOptions),
 }
 
@@ -46,6 +29,9 @@ pub struct PlaceOptions {
     /// Read the dead letters in this file or directory (JSON lines or CSV) instead.
     #[arg(long, value_name = "PATH")]
     pub letters: Option<PathBuf>,
+    /// With a job's name or id: the address of its coordinator.
+    #[arg(short = 'm', long, value_name = "HOST:PORT", default_value = COORDINATOR_DEFAULT)]
+    pub coordinator: String,
 }
 
 /// Which dead letters are meant; all without it.

@@ -14,7 +14,6 @@ use crate::arguments::{Target, definition, parallelism};
 /// They exclude `--rebuild`. clap then no longer asks for that, so its options must exclude them too.
 const OTHER_STARTS: [&str; 2] = ["fresh", "from_savepoint"];
 
-// These are no variants of `Command`, which other programs match exhaustively.
 #[derive(Subcommand, Debug)]
 pub(crate) enum NamedCommand {
     /// Declare a named job: start it, or upgrade it with its state. The same file again does nothing.

@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 
 use crate::arguments::{Target, definition};
-
-const LABEL: &str = "label";
 
 /// Commands for rules.
 #[derive(Subcommand, Debug)]
@@ -81,7 +79,6 @@ pub struct JobChoice {
 
 /// Arguments of `weir rules backtest`.
 #[derive(Args, Debug)]
-#[command(arg(label_option()))]
 pub struct BacktestOptions {
     /// Whose rules.
     #[command(flatten)]
@@ -100,17 +97,7 @@ pub struct BacktestOptions {
     /// Write the rows of the shadow output to this file, like differences.jsonl.
     #[arg(long, value_name = "PATH")]
     pub output: Option<String>,
-}
-
-/// An option of `weir rules backtest`, whose released struct of options can get no field for it.
-fn label_option() -> Arg {
-    Arg::new(LABEL).long(LABEL).value_name("COLUMN").help(
-        "Print precision and recall by this column of the events, which is true or 1 where rules should fire",
-    )
-}
-
-/// The value of `--label` in a command line with `weir rules`.
-pub(crate) fn label(matches: &ArgMatches) -> Option<&str> {
-    let backtest = matches.subcommand()?.1.subcommand_matches("backtest")?;
-    backtest.get_one::<String>(LABEL).map(String::as_str)
+    /// Print precision and recall by this column of the events, which is true or 1 where rules should fire.
+    #[arg(long, value_name = "COLUMN")]
+    pub label: Option<String>,
 }

@@ -20,7 +20,8 @@ use crate::signals::Signals;
 /// `weir rules backtest`.
 ///
 /// **Errors**: there is nothing to try; a source has no end; the job is refused or fails.
-pub async fn run(options: &BacktestOptions, label: Option<&str>) -> anyhow::Result<()> {
+pub async fn run(options: &BacktestOptions) -> anyhow::Result<()> {
+    let label = options.label.as_deref();
     let original = super::find_complete(&options.job).await?;
     let history = original.history(warning).await?;
     let mut book = history.book();

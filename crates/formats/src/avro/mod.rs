@@ -21,7 +21,6 @@
 mod container;
 mod debezium;
 mod decode;
-mod deprecated;
 mod derive;
 mod encode;
 mod fields;
@@ -35,8 +34,6 @@ use arrow_schema::{Schema, SchemaRef};
 
 pub use container::{Codec, ContainerDecoder, ContainerEncoder, ContainerFrames};
 pub use debezium::DebeziumRecords;
-#[allow(deprecated, reason = "programs of an earlier release use it")]
-pub use deprecated::refusal;
 pub use derive::schema_of;
 pub use encode::AvroEncoder;
 pub use output::OutputSchema;

@@ -4,7 +4,6 @@
 
 mod changes;
 mod decode;
-mod deprecated;
 mod encode;
 mod field_order;
 mod infer;
@@ -14,10 +13,8 @@ mod without_nulls;
 
 pub use changes::{ChangeDecoder, ChangeOptions, Envelope, EnvelopeField, write_event};
 pub use decode::Decoder;
-#[allow(deprecated, reason = "programs of an earlier release use it")]
-pub use deprecated::{DebeziumDecoder, changelog};
 pub use encode::Encoder;
-pub use infer::JsonColumns;
+pub use infer::{JsonColumns, JsonSample};
 pub(crate) use without_nulls::write_event as write_event_without_nulls;
 
 #[cfg(test)]

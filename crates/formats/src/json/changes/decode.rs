@@ -94,10 +94,6 @@ impl ChangeDecoder {
         Ok(ChangeDecoder { events, rows: RowsBuilder::new(schema)?, line_bytes_max })
     }
 
-    pub(crate) fn set_conversion(&mut self, conversion: Conversion) {
-        self.events.conversion = conversion;
-    }
-
     /// Decodes an event. Returns code and reason if it is bad.
     fn line(&mut self, line: &[u8]) -> Option<(&'static str, String)> {
         if line.len() > self.line_bytes_max {
