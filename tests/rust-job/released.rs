@@ -1,6 +1,8 @@
-//! The source of `examples/rust-job` in release `d57dafc1`, which must compile unchanged.
+//! Programs that follow the manual of the last release, `87fd1cb7`. They must compile unchanged, unless the
+//! changelog has the upgrade step.
 
-#![allow(warnings, reason = "nothing calls a released program, and it may use what is deprecated")]
+#![allow(warnings, reason = "nothing calls a released program")]
 
-#[path = "../../testdata/upgrade/d57dafc1/rust-job/main.rs"]
-mod d57dafc1;
+#[path = "../../testdata/upgrade/87fd1cb7/rust-job/main.rs"]
+mod example;
+mod manual;
