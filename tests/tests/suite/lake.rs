@@ -183,22 +183,20 @@ from pyiceberg.catalog.rest import RestCatalog
 RestCatalog('test', uri=sys.argv[1]).create_table('default_database.old', pa.schema([('n', pa.int32())]))";
     python::run(create, &[&catalog.uri()]);
     let append = format!(
-        "CREATE TABLE users (n INT) WITH ({iceberg}, 'catalog-table' = 'old');
+        "CREATE DATABASE north; USE north;
+         CREATE TABLE users (n INT) WITH ({iceberg}, 'catalog-table' = 'old');
          INSERT INTO users VALUES (1); {count}"
     );
-    let said = sql(&format!("{append}; CREATE DATABASE north; USE north; {append}"));
-    assert!(said.contains("counted 2."), "a table that an earlier release may have meant stands in: {said}");
+    let said = fail(command(&["sql", "-e", &append]));
+    assert!(said.contains("'catalog-database' = 'north' or 'default_database'"), "{said}");
+    for (database, count) in [("default_database", 1), ("default_database", 2), ("north", 1)] {
+        let said = sql(&append.replace("'old'", &format!("'old', 'catalog-database' = '{database}'")));
+        assert!(said.contains(&format!("counted {count}.")), "{database}: {said}");
+    }
 
     let savepoint = run("north.later", &[]);
     python::run(&create.replace(".old", ".later"), &[&catalog.uri()]);
     run("north.later", &["-s", &savepoint]);
-
-    python::run(&create.replace("default_database", "north"), &[&catalog.uri()]);
-    let both = format!("{north} CREATE TABLE `old` (n INT) WITH ({iceberg});");
-    for statement in ["SELECT * FROM `old`", "INSERT INTO `old` VALUES (1)"] {
-        let said = fail(command(&["sql", "-e", &format!("{both} {statement}")]));
-        assert!(said.contains("'catalog-database' = 'north' or 'default_database'"), "{said}");
-    }
 }
 
 #[test]

@@ -590,15 +590,6 @@ impl Bucket {
         Ok(uploads.chain(objects).collect())
     }
 
-    /// Open uploads in a directory: the names of their objects, and their ids.
-    ///
-    /// **Errors**: `sink-io`.
-    #[deprecated(note = "use `hidden_files`")]
-    pub fn uploads_in(&self, directory: &Path) -> Result<Vec<(String, String)>> {
-        let hidden = self.hidden_files(directory)?.into_iter();
-        Ok(hidden.filter_map(|file| Some((file.name, file.upload?))).collect())
-    }
-
     pub(crate) fn open_uploads(&self, path: &Path, prefix: &str) -> Result<Vec<(String, String)>> {
         let Some(lister) = &self.inner.uploads else { return Ok(Vec::new()) };
         let mut round = 1;

@@ -19,7 +19,7 @@ use weir_testkit::s3_server::credentials;
 
 use super::bucket::{Bucket, BucketAccess, RequestFailure};
 use super::bucket_kit::{limits, options, settings};
-use super::bucket_layout::{IF_NEW, STAYS_FLAT};
+use super::bucket_layout::IF_NEW;
 use super::sink::FileSink;
 
 const ROLES: &str = "get /latest/meta-data/iam/security-credentials/";
@@ -104,19 +104,17 @@ async fn machine_without_a_role_is_told_what_to_set() {
 }
 
 #[tokio::test]
-async fn table_stays_flat_if_the_coordinator_has_no_access() {
+async fn partitioned_table_is_refused_if_the_coordinator_may_not_list_it() {
     let (address, _) = answering(String::new(), |_| (403, "")).await;
-    let without_role = ("AWS_EC2_METADATA_SERVICE_ENDPOINT".to_owned(), format!("http://{address}/"));
+    let sink = FileSink::with(S3Environment::of(credentials("some-key", "some-secret")), limits());
     let partitions = Value::from([("partition_by", Value::from("k"))]);
     let planned = settings(address, "out", &[("format", "csv".into()), (IF_NEW, partitions)]);
-    for environment in [
-        S3Environment::of([]),
-        S3Environment::of([without_role]),
-        S3Environment::of(credentials("some-key", "some-secret")),
-    ] {
-        let added = FileSink::with(environment, limits()).settings_at_submission(&planned).await;
-        assert_eq!(Vec::from_iter(added.expect("is accepted").into_keys()), [STAYS_FLAT]);
-    }
+    let error = sink.settings_at_submission(&planned).await.expect_err("the store refuses");
+    assert!(error.message.contains("or set 'sink.partition-directories'"), "{error}");
+
+    // What SQL plans with that option.
+    let chosen = settings(address, "out", &[("format", "csv".into()), ("partition_by", "k".into())]);
+    assert!(sink.settings_at_submission(&chosen).await.expect("asks nothing").is_empty());
 }
 
 #[tokio::test]

@@ -1,18 +1,15 @@
-//! Whether `PARTITIONED BY` gives a SQL table in a bucket directories, if no option says so. Releases up to
-//! 0.2 wrote whole rows into the top of the path, and no reader takes both layouts at once. So a sink keeps
-//! that flat layout where its path has such files, or its checkpoint's job has written them. It also does
-//! where the coordinator may not look, because those releases needed access only on the workers.
+//! Whether `PARTITIONED BY` gives a SQL table in a bucket directories, if no option says so. No reader takes
+//! directories and whole rows at the top of the path at once. So a new job is refused where the path has such
+//! files, and a restored job keeps its layout.
 //!
-//! SQL plans the flat sink, with the settings of the partitioned one in [`IF_NEW`]. The submission decides,
-//! and the job keeps the decision.
+//! SQL plans the flat sink, with the settings of the partitioned one in [`IF_NEW`]. The submission writes the
+//! layout into the job.
 
-use tokio::runtime::Handle;
 use weir_connector_kit::configured::SettingsMap;
-use weir_core::error::report;
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
+use weir_operator_api::{OperatorError, Result};
 
-use crate::bucket::{Bucket, BucketAccess, RequestFailure};
+use crate::bucket::{Bucket, BucketAccess};
 use crate::options::SINK;
 use crate::partitions::PARTITION_BY;
 use crate::sink_settings::SinkSettings;
@@ -59,50 +56,43 @@ pub fn carry_over(before: &SettingsMap, settings: &mut SettingsMap) {
 /// The settings that a submission adds, also for a decision that is made: a named job keeps only these.
 /// Blocks its thread.
 ///
-/// **Errors**: the store does not answer.
+/// **Errors**: those of [`check_no_flat_files`].
 pub fn decide(settings: &SettingsMap, sink: &SinkSettings, access: &BucketAccess) -> Result<SettingsMap> {
     let is_partitioned = match decision(settings) {
         Some(is_partitioned) => is_partitioned,
         None if sink.is_single_file => false,
-        None if !weir_s3::address::is_s3(&sink.path) => true,
-        None => !may_have_flat_files(sink, access)?,
+        None => {
+            check_no_flat_files(sink, access)?;
+            true
+        }
     };
     Ok(recorded(settings, is_partitioned))
 }
 
-/// Whether the path has files at its top, or this process may not find out. A failure that may pass is an
-/// error, so that it does not settle the layout for good.
-fn may_have_flat_files(sink: &SinkSettings, access: &BucketAccess) -> Result<bool> {
-    let without_access = |reason: String| {
-        tracing::warn!("'{}' gets no partitions, because it cannot be listed: {reason}", sink.path);
-        Ok(true)
-    };
+/// **Errors**: a path in S3 has files at its top, or cannot be listed.
+fn check_no_flat_files(sink: &SinkSettings, access: &BucketAccess) -> Result<()> {
+    if !weir_s3::address::is_s3(&sink.path) {
+        return Ok(());
+    }
     let (directory, _) = sink.split_path()?;
-    let bucket = match Bucket::open(&sink.path, access) {
-        Ok(bucket) => bucket,
-        Err(error) => return without_access(report(&error)),
-    };
-    // Only a request tells whether the machine has a role.
-    if let Some(s3) = bucket.s3()
-        && let Err(error) = Handle::current().block_on(s3.credentials().get_credential())
-    {
-        return without_access(bucket.cause(&error).to_string());
+    let listed = Bucket::open(&sink.path, access).and_then(|bucket| bucket.has_visible_object(&directory));
+    let has_files = listed.map_err(|mut error| {
+        error.message += ", to see whether it has files without partitions: give the coordinator access, or \
+                          set 'sink.partition-directories'";
+        error
+    })?;
+    if has_files {
+        let message = format!(
+            "'{}' has files without partitions: to add more of those, set 'sink.partition-directories' = \
+             'false'; for directories, write to a new path",
+            sink.path
+        );
+        return Err(OperatorError::user("sink-io", message));
     }
-    match bucket.has_visible_object(&directory) {
-        Ok(has_files) => Ok(has_files),
-        Err(error) if RequestFailure::of(&error).is_some_and(|failure| failure.is_refusal) => {
-            without_access(report(&error))
-        }
-        Err(mut error) => {
-            error.message += ", to see whether it has files without partitions: give the coordinator \
-                              access, or set 'sink.partition-directories'";
-            Err(error)
-        }
-    }
+    Ok(())
 }
 
 /// The warning of a sink that stays flat.
 pub const FLAT_RISK: &str = "PARTITIONED BY has no effect on writing, because the path is that of one file, \
-                             already has output without partitions, or may not be listed by the coordinator: \
-                             for directories, write to a new path, and set 'sink.partition-directories' to \
-                             'true'";
+                             or the job is restored from one that wrote there without partitions: for \
+                             directories, write to a new path";

@@ -201,7 +201,13 @@ fn table_gets_directories_unless_it_has_output_without_them(server: &Store) {
         assert_eq!(risks.is_empty(), added.contains_key("partition_by"), "{risks:?}");
         added.contains_key("partition_by")
     };
-    assert_eq!(["new", "deep", "flat"].map(|directory| is_partitioned(directory, None)), [true, true, false]);
+    assert!(is_partitioned("new", None) && is_partitioned("deep", None));
+    let mut beside_files = flat("flat");
+    beside_files.insert(bucket_layout::IF_NEW.to_owned(), Value::from([("partition_by", "k".into())]));
+    let error = run(sink(server).settings_at_submission(&beside_files)).expect_err("layouts would mix");
+    assert!(error.message.contains("'sink.partition-directories' = 'false'"), "{error}");
+    assert!(run(sink(server).settings_at_submission(&flat("flat"))).expect("is so planned").is_empty());
+    assert!(!is_partitioned("flat", Some(flat("flat"))));
     assert!(!is_partitioned("new", Some(flat("new/"))), "a reader may have taken the files of that job");
     assert!(is_partitioned("new", Some(flat("flat"))), "it has another path");
     assert!(is_partitioned("flat", Some(by_key(server, "flat"))));

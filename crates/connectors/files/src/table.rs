@@ -179,8 +179,8 @@ fn directory_columns<'a>(table: &SqlTable<'a>) -> &'a [String] {
     }
 }
 
-/// Whether the layout is left to the submission: see [`bucket_layout`]. A table that released versions could
-/// write, and that directories might not suit, stays flat.
+/// Whether the layout is left to the submission: see [`bucket_layout`]. A table that directories might not
+/// suit stays flat.
 fn is_partitioned_if_new(table: &SqlTable<'_>) -> bool {
     let names_directory = |column: &&&Column| table.partitioned_by.contains(&column.name);
     let can_name_directory = |column: &&Column| {

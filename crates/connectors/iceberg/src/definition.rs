@@ -10,7 +10,7 @@ use weir_operator_api::{OperatorError, Result};
 
 use crate::catalog::{Catalog, METADATA_PATH_KEY, TRIES_MAX, Table};
 use crate::columns;
-use crate::namesake::EXACT_KEY;
+use crate::default_namespace::EXACT_KEY;
 use crate::partition::{self, Partitioner, is_avro_name};
 use crate::sink_settings::SinkSettings;
 
@@ -82,7 +82,7 @@ pub fn creation(settings: &SinkSettings, input: &Fields) -> Result<Json> {
         properties.remove(METADATA_PATH_KEY);
     }
     properties.insert("format-version".into(), "2".into());
-    properties.extend(settings.is_exact.then(|| (EXACT_KEY.into(), "true".into())));
+    properties.insert(EXACT_KEY.into(), "true".into());
     Ok(json!({
         "name": name.table,
         "schema": { "type": "struct", "schema-id": 0, "fields": fields, "identifier-field-ids": identifiers },
@@ -109,7 +109,7 @@ pub fn identifiers(table: &Table) -> Vec<&str> {
 
 /// Checks that a sink without a key may append. The way in which it writes is fixed at submission.
 pub fn check_appends(table: Option<&Table>, settings: &SinkSettings) -> Result<()> {
-    // A plan for Weir 0.1 has no key, and does not show that its script has turned upserts off.
+    // A stored plan of Weir 0.1 has no key, and does not show that its script has turned upserts off.
     let table = table.filter(|of| !settings.primary_key.is_empty() || of.property(EXACT_KEY).is_some());
     let reason = match settings.upserts {
         Some(true) if settings.primary_key.is_empty() => {

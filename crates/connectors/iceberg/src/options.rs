@@ -24,7 +24,7 @@ const TABLE: &[Setting] = &[
     setting(
         IMPLIED_DATABASE,
         Boolean,
-        "Lets an earlier table of this name in `default_database` stand in. SQL sets it.",
+        "Set by SQL: no option names `database`, so a restored job can keep `default_database`.",
     )
     .or("false"),
     setting("table", Text, "The table's name in the catalog. Required, except that SQL has its own name.")
@@ -134,13 +134,10 @@ impl TableRules for IcebergTables {
     }
 
     fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
+        // A job goes on with the table that it had, unless an option names another.
         let had_default = before.get("database").is_none_or(|name| name.as_text() == Some(DEFAULT_DATABASE));
         if had_default && settings.remove(IMPLIED_DATABASE) == Some(Value::Bool(true)) {
             settings.remove("database");
-        }
-        // A sink has chosen its namespace. That of a source, which has a schema, is in its splits.
-        if before.get("database") == settings.get("database") && !settings.contains_key("schema") {
-            settings.remove(IMPLIED_DATABASE);
         }
     }
 }

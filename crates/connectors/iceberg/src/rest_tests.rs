@@ -16,8 +16,7 @@ use weir_testkit::FakeClock;
 use crate::access::Access;
 use crate::catalog::Backend;
 use crate::commit_tests::metadata_of;
-use crate::definition::{check_appends, creation};
-use crate::namesake::EXACT_KEY;
+use crate::definition::check_appends;
 use crate::rest::Rest;
 use crate::sink_settings::SinkSettings;
 use crate::sql_catalog::IcebergCatalogs;
@@ -152,7 +151,7 @@ async fn token_of_a_table_follows_a_refusal() {
 }
 
 #[tokio::test]
-async fn plan_of_the_release_before_goes_on_appending() {
+async fn stored_plan_without_a_key_goes_on_appending() {
     let (mock, _, table) = start().await;
     mock.lock().table["metadata"] = metadata_of(1, &json!({ "write.upsert.enabled": "true" }));
     let loaded = table.load().await;
@@ -251,16 +250,6 @@ async fn lent_key_is_first_after_a_fallback_and_in_a_created_catalog() {
     }
     let catalog = IcebergCatalogs.open(&[("uri".to_owned(), uri)].into()).expect("opens");
     assert_eq!(catalog.table("db", "t").await.unwrap().unwrap().options["vended-first"], "true");
-}
-
-#[tokio::test]
-async fn table_of_a_rolling_upgrade_can_stand_in() {
-    let (_, _, table) = start().await;
-    let is_exact = |of: &TestTable| {
-        let request = creation(&SinkSettings::of(&of.settings), &Default::default()).unwrap();
-        request["properties"][EXACT_KEY] == "true"
-    };
-    assert!(is_exact(&table) && !is_exact(&table.with("database", "default_database")));
 }
 
 /// Opening a store sends it no request.

@@ -17,11 +17,11 @@ use crate::catalog::{Catalog, DIRECTORY_KEYS, METADATA_PATH_KEY, UNUSED_METADATA
 use crate::commit::IcebergCommitter;
 use crate::definition::UPSERTS_KEY;
 use crate::error::IO;
-use crate::options::{DEFAULT_DATABASE, SOURCE};
+use crate::options::SOURCE;
 use crate::sink_settings::{SinkSettings, written_fields};
 use crate::store::Store;
 use crate::writer::IcebergWriter;
-use crate::{definition, file_directories, maintenance, namesake};
+use crate::{default_namespace, definition, file_directories, maintenance};
 
 /// Makes sinks that write Iceberg tables.
 #[derive(Default)]
@@ -74,13 +74,14 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         let settings = self.settings;
         let (key, input) = (settings.key(input), written_fields(input));
         let catalog = Catalog::connect(&settings.access).await?;
-        let mut risks = Vec::from_iter(namesake::risk(&settings.access).await?);
+        let mut risks = Vec::new();
         let table = catalog.load().await?;
         if key.is_empty() {
             definition::check_appends(table.as_ref(), &settings)?;
         }
         let name = &settings.access.name;
         let Some(table) = table else {
+            default_namespace::check_creation(&settings.access).await?;
             for property in DIRECTORY_KEYS {
                 if property == METADATA_PATH_KEY && settings.has_unused_metadata_path() {
                     risks.push(format!("{property}: {UNUSED_METADATA_PATH}"));
@@ -111,11 +112,7 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         if let Some(signed) = settings.access.signed.as_ref().filter(|signed| signed.lacks_region) {
             added.insert(crate::aws::REGION.to_owned(), Value::from(signed.signing.region()));
         }
-        let mut table = namesake::inherited(&settings.access).await?;
-        match table {
-            Some(_) => _ = added.insert("database".to_owned(), Value::from(DEFAULT_DATABASE)),
-            None => table = Catalog::connect(&settings.access).await?.load().await?,
-        }
+        let table = Catalog::connect(&settings.access).await?.load().await?;
         // The plan must know the key, to send each to one subtask.
         let asks = definition::is_on(table.as_ref().and_then(|table| table.property(UPSERTS_KEY)));
         if asks && settings.upserts.is_none() {
@@ -134,7 +131,7 @@ impl ConfiguredSink for ConfiguredIcebergSink {
 
     async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let mut settings = self.settings;
-        // Appends create only optional columns, as in Weir 0.1: other jobs may write nulls to the table.
+        // Appends create only optional columns, because other jobs may write nulls to the table.
         settings.primary_key = settings.key(&context.input).to_vec();
         let catalog = Catalog::connect(&settings.access).await?;
         if let Some(id) = target::saved_id(&context.restored, &catalog.table_url())

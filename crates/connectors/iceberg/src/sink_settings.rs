@@ -13,7 +13,7 @@ use weir_formats::parquet::TableTypes;
 use crate::access::Access;
 use crate::catalog::METADATA_PATH_KEY;
 use crate::definition::{UPSERTS_KEY, is_on};
-use crate::options::{DEFAULT_DATABASE, SINK};
+use crate::options::SINK;
 use crate::{columns, partition};
 
 /// Everything a user sets on `iceberg_sink`.
@@ -25,9 +25,6 @@ pub struct SinkSettings {
     pub primary_key: Vec<String>,
     /// Those of a table that the sink creates.
     pub properties: BTreeMap<String, String>,
-    /// Whether that table stands in for no other. A sink that names the namespace of Weir 0.1 creates it as
-    /// 0.1 did, so that a script finds it again after a rolling upgrade.
-    pub is_exact: bool,
     pub types: TableTypes,
     /// Whether a new row replaces that of its key; `None` leaves that to the table.
     pub upserts: Option<bool>,
@@ -50,7 +47,6 @@ impl SinkSettings {
             partition_by: own.value("partition_by"),
             primary_key: own.value("primary_key"),
             properties,
-            is_exact: settings.get("database").and_then(Value::as_text) != Some(DEFAULT_DATABASE),
             types: TableTypes::read(&own),
             upserts: own.get("upsert_enabled").or(asks.then_some(true)),
             ignores_rollbacks: own.value("ignore_rollbacks"),

@@ -21,8 +21,8 @@ use weir_s3::S3Environment;
 
 use crate::catalog::{Catalog, Table};
 use crate::cursor::{Cursor, Found, Position, Share};
+use crate::default_namespace;
 use crate::error::{SNAPSHOT_LOST, restore, save};
-use crate::namesake;
 use crate::route::{Increments, Route, Stage};
 use crate::scan::Pin;
 use crate::source_settings::{SourceSettings, Start, TABLE_SCAN};
@@ -79,8 +79,8 @@ impl ConfiguredIcebergSource {
         let Some(first) = splits.first() else { return Ok(VecDeque::new()) };
         let (share, access) = (restore::<Share>(&first.description)?, &self.settings.access);
         let catalog = Catalog::connect(access).await?;
-        let table = match namesake::load(access).await?.filter(|of| share.pin.check(of).is_ok()) {
-            Some(namesake) => namesake,
+        let table = match default_namespace::load(access).await?.filter(|of| share.pin.check(of).is_ok()) {
+            Some(pinned) => pinned,
             None => catalog.load().await?.ok_or_else(|| access.name.lost("was dropped or renamed"))?,
         };
         let route = self.route((catalog, table), &share, memory).await?;
@@ -139,25 +139,19 @@ impl ConfiguredSource for ConfiguredIcebergSource {
         }
         let settings = &self.settings;
         let catalog = Catalog::connect(&settings.access).await?;
-        let mut table = namesake::inherited(&settings.access).await?;
-        match table.as_ref().map(|of| of.name.to_string()) {
-            Some(name) => {
-                tracing::warn!("{name} stands in for {}: set 'catalog-database'", settings.access.name)
-            }
-            None => table = catalog.load().await?,
-        }
-        let Some(table) = table else {
+        let Some(table) = catalog.load().await? else {
             if settings.target_key.is_some() {
                 // Its sink creates it.
                 return Ok(Vec::new());
             }
-            return Err(settings.access.name.refused(match namesake::risk(&settings.access).await? {
-                Some(risk) => format!("does not exist, and {risk}"),
+            let reason = match default_namespace::hint(&settings.access).await? {
+                Some(hint) => format!("does not exist, and {hint}"),
                 None => {
                     "does not exist: correct its name or namespace, or first start the job that creates it"
                         .to_owned()
                 }
-            }));
+            };
+            return Err(settings.access.name.refused(reason));
         };
         let pin = Pin::choose(&table, &settings.choice)?;
         let start = settings.start.as_ref().map(|start| Stage::first(&table, pin.snapshot_id, start));

@@ -69,7 +69,7 @@ pub fn is_streaming(table: &SqlTable<'_>) -> bool {
     given.is_some_and(|is| is.eq_ignore_ascii_case("true"))
 }
 
-/// Leaves out what has no effect, so that processes of Weir 0.1 can still run a batch read.
+/// Leaves out what has no effect on a batch read.
 pub fn translate(draft: &mut Draft<'_>) {
     if !is_streaming(draft.table) {
         draft.settings.retain(|name, _| !matches!(name.as_str(), "streaming" | "monitor_interval"));

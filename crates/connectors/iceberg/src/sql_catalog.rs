@@ -59,7 +59,7 @@ impl CatalogFactory for IcebergCatalogs {
             job_files::check_value(&path.into())?;
         }
         if !access.is_directory {
-            // As in Flink. No script for Weir 0.1 has such tables.
+            // As in Flink.
             options.entry("vended-first".to_owned()).or_insert_with(|| "true".to_owned());
         }
         let base = given.get(BASE).map_or(Ok(Vec::new()), |base| levels(base))?;
@@ -167,8 +167,7 @@ impl SqlCatalog {
         let (settings, input) = sink_of(&name.table, &CatalogTable { options, ..table.clone() })?;
         let (mut properties, primary_key) = (table.properties.clone(), table.primary_key.clone());
         let location = properties.remove("location");
-        let settings =
-            SinkSettings { properties, primary_key, is_exact: true, ..SinkSettings::of(&settings) };
+        let settings = SinkSettings { properties, primary_key, ..SinkSettings::of(&settings) };
         let mut request = definition::creation(&settings, &input)?;
         if request["schema"]["identifier-field-ids"].as_array().map_or(0, Vec::len) < table.primary_key.len()
         {

@@ -66,7 +66,6 @@ pub const OPTIONS: &[Setting] = &[
     option("overwrite-enabled", Choice(&["false"]), "To replace partitions, use the connector `delta`."),
     option("write-parallelism", Text, "The same as `sink.parallelism`, and wins."),
     option(COMPACTION, Boolean, "The same as `compaction-enabled`, and wins."),
-    // As properties, these would change what a script for Weir 0.1 does.
     option("write.distribution-mode", Ignored, BY_SUBTASK),
     option("write.target-file-size-bytes", Ignored, "Write 'target-file-size-bytes'."),
     option("write.parquet.*", Ignored, ZSTD),
@@ -103,7 +102,7 @@ pub fn complete(draft: &mut Draft<'_>) {
     if let Some(value) = table.option(COMPACTION) {
         draft.put(COMPACTION, &["compaction_enabled"], text(value));
     }
-    // As in Flink and in Weir 0.1, its case does not count.
+    // As in Flink, its case does not count.
     if let Some(Value::Text(is)) = draft.settings.get_mut("upsert_enabled") {
         is.make_ascii_lowercase();
     }

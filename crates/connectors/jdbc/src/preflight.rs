@@ -11,7 +11,7 @@ use crate::link::{Link, in_time, missing};
 use crate::marker::COMMITS;
 use crate::own_table::REJECTS;
 use crate::sink::{SinkSettings, written};
-use crate::table::{Column, Compares, Holds, Target, names};
+use crate::table::{Compares, Holds, Target, names};
 
 /// A database that the coordinator does not reach is only a risk: it may be back soon, and workers check too.
 pub fn or_risk(checked: Result<Vec<String>>) -> Result<Vec<String>> {
@@ -52,8 +52,7 @@ pub async fn check_sink(settings: &SinkSettings, input: &Schema) -> Result<Vec<S
             link.check_rights(&table, own.rights).await?;
         }
     }
-    let mut risks = collation_risks(&mut link, &target).await?;
-    risks.extend(zone_risk(settings, &written(input), &target));
+    let risks = collation_risks(&mut link, &target).await?;
     let has_uuid = target.key_columns().iter().any(|column| column.holds == Holds::Uuid);
     let single = (has_uuid && settings.is_ordered == Some(true) && !target.ties_rows()).then(|| {
         format!(
@@ -94,26 +93,6 @@ async fn collation_risks(link: &mut Link, target: &Target) -> Result<Vec<String>
         ));
     }
     Ok(risks)
-}
-
-/// Weir 0.1 always converted in UTC, so a table that it has filled would get mixed times.
-fn zone_risk(settings: &SinkSettings, fields: &Fields, target: &Target) -> Option<String> {
-    let is_converted = |field: &Field, column: &Column| match (field.data_type(), &column.holds) {
-        (DataType::Timestamp(..), Holds::Timestamp { is_instant, .. }) => {
-            settings.address.times.of(field.name()).applies(*is_instant)
-        }
-        _ => false,
-    };
-    let converted = fields.iter().zip(&target.columns).filter(|(field, column)| is_converted(field, column));
-    let names = list(converted, ", ", |(_, column)| format!("'{}'", column.name));
-    (settings.has_implied_zone && !names.is_empty()).then(|| {
-        format!(
-            "values for {names} of {} are converted between instants and local times in the zone of \
-             'table.local-time-zone', where Weir 0.1 used UTC. To match the rows that are there, name their \
-             zone in the table's option 'time-zone'",
-            target.table.quoted
-        )
-    })
 }
 
 /// The columns that a sink writes, if the table is fit for that.

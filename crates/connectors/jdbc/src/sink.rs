@@ -5,7 +5,6 @@ use std::time::Duration;
 use arrow_schema::{FieldRef, Fields, Schema};
 use async_trait::async_trait;
 use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, default_to_at_least_once};
-use weir_connector_spec::time_zone::ZONE_IS_IMPLIED;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
@@ -38,8 +37,6 @@ pub struct SinkSettings {
     pub rejects: bool,
     /// Whether one subtask writes all changes; `None` if nobody has asked for that.
     pub is_ordered: Option<bool>,
-    /// Whether its time zone is only that of the SQL session.
-    pub has_implied_zone: bool,
     ignores_replacement: bool,
 }
 
@@ -66,7 +63,6 @@ impl SinkSettings {
             retries,
             rejects,
             is_ordered,
-            has_implied_zone: settings.boolean(ZONE_IS_IMPLIED.name) == Some(true),
             ignores_replacement,
         })
     }

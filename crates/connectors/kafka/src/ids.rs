@@ -16,7 +16,7 @@ use crate::options::SINK;
 
 /// The setting with the prefix.
 pub const PREFIX: &str = "transactional_id_prefix";
-/// The setting that says whether the sink goes without that prefix. If absent, the submission decides.
+/// The setting that says whether the sink goes without that prefix.
 pub const IGNORE_PREFIX: &str = "ignore_id_prefix";
 /// The setting with the prefix of the job in the checkpoint.
 pub const EARLIER_PREFIX: &str = "earlier_id_prefix";
@@ -69,8 +69,8 @@ fn beginning(prefix: &str) -> String {
 /// Tells a restored sink the prefix that it had `before`. Under another one it would miss the markers, and
 /// would not shut out the old job.
 ///
-/// A sink that had none goes on without, unless [`IGNORE_PREFIX`] says otherwise: releases up to 0.2 ignored
-/// the prefix of SQL, so the rights and MirrorMaker's exclusions of their jobs are for `weir-`.
+/// A sink that had none goes on without, unless [`IGNORE_PREFIX`] says otherwise, because its rights and
+/// MirrorMaker's exclusions are for `weir-`.
 pub fn carry_over(before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
     settings.remove(EARLIER_PREFIX);
     if before.contains_key(PREFIX) || settings.contains_key(PREFIX) {

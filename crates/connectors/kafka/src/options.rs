@@ -108,7 +108,7 @@ const WRITING: &[Setting] = &[
         ids::IGNORE_PREFIX,
         Boolean,
         "Whether the sink goes without that prefix. By default it does if it is restored from a job without \
-         one, or has rights only without it.",
+         one.",
     ),
     setting(ids::EARLIER_PREFIX, Text, "Set at a restore: the prefix of the job in the checkpoint."),
     setting(

@@ -77,30 +77,14 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     Ok(risks)
 }
 
-/// Whether the brokers refuse the transactions of a sink with its prefix, and accept them without. Blocks its
-/// thread.
-///
-/// **Errors**: the brokers do not answer, or a right on the topic is missing.
-pub fn refuses_only_prefix(mut settings: SinkSettings) -> Result<bool> {
-    if settings.id_prefixes.own.is_empty() || settings.delivery == Delivery::AtLeastOnce {
-        return Ok(false);
-    }
-    let found = topic(&settings)?;
-    if !try_transaction(&settings, &found).is_err_and(|error| error.code == REFUSED) {
-        return Ok(false);
-    }
-    settings.id_prefixes.own.clear();
-    Ok(try_transaction(&settings, &found).is_ok())
-}
-
 fn ignored_prefix(settings: &SinkSettings) -> Option<String> {
     let prefix =
         settings.id_prefixes.ignored.as_ref().filter(|_| settings.delivery == Delivery::ExactlyOnce)?;
     Some(format!(
-        "the transactional ids and groups of this job begin with 'weir-', because it is restored from a job \
-         without a prefix, or the brokers refuse those that begin with '{prefix}'. To use the prefix, grant \
-         WRITE on such ids and READ on such groups, exclude the groups from MirrorMaker, and set \
-         'ignore_id_prefix' ('weir.sink.ignore_id_prefix') to false; otherwise leave the prefix out"
+        "the transactional ids and groups of this job begin with 'weir-', as in the job that it is restored \
+         from. To use the prefix '{prefix}', grant WRITE on such ids and READ on such groups, exclude the \
+         groups from MirrorMaker, and set 'ignore_id_prefix' ('weir.sink.ignore_id_prefix') to false; \
+         otherwise leave the prefix out"
     ))
 }
 

@@ -21,7 +21,7 @@ use arrow_schema::{DataType, Field, FieldRef, Schema};
 use async_trait::async_trait;
 use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, default_to_at_least_once};
 use weir_connector_spec::texts;
-use weir_core::{Settings, Value};
+use weir_core::Settings;
 use weir_formats::messages::WriteFormat;
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
@@ -35,7 +35,6 @@ use crate::ids;
 use crate::options::SOURCE;
 use crate::preflight;
 use crate::publish::{KafkaCommitter, PlainCommitter};
-use crate::sender::blocking;
 use crate::sink_settings::{Delivery, SinkSettings};
 use crate::writer::KafkaWriter;
 
@@ -90,14 +89,10 @@ impl ConfiguredSink for SinkSettings {
         preflight::sink(&self).await
     }
 
-    /// Releases up to 0.2 ignored the prefix of SQL, so their users may have rights only without it.
+    /// Repeats what a restore has set, because a named job keeps only what is returned here.
     async fn settings_at_submission(self, given: &SettingsMap) -> Result<SettingsMap> {
-        // A decision that is made is repeated, because a named job keeps only what is returned here.
-        if let Some(decision) = given.get(ids::IGNORE_PREFIX) {
-            return Ok(SettingsMap::from([(ids::IGNORE_PREFIX.to_owned(), decision.clone())]));
-        }
-        let is_refused = blocking(move || preflight::refuses_only_prefix(self)).await?;
-        Ok(SettingsMap::from_iter(is_refused.then(|| (ids::IGNORE_PREFIX.to_owned(), Value::Bool(true)))))
+        let kept = given.get_key_value(ids::IGNORE_PREFIX);
+        Ok(SettingsMap::from_iter(kept.map(|(name, value)| (name.clone(), value.clone()))))
     }
 
     async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -386,10 +386,11 @@ fn h8_missing_rights_are_named_at_submission() {
         let error = KafkaSource.enumerate(&"in".into(), &source(&broker, "unread", &[]), 1).await;
         let error = error.expect_err("a right is missing");
         assert_eq!(error.message, "the right READ on the topic 'unread' is missing");
-        let mut prefixed = settings(&broker, "open", &[(ids::PREFIX, "team".into())]);
-        assert_eq!(KafkaSink.settings_at_submission(&prefixed).await.expect("asks").len(), 0);
         broker.allow_only("GROUP", "team-weir-preflight", &["DESCRIBE"]);
-        prefixed.extend(KafkaSink.settings_at_submission(&prefixed).await.expect("asks"));
+        let mut prefixed = settings(&broker, "open", &[(ids::PREFIX, "team".into())]);
+        let error = KafkaSink.preflight(&prefixed).await.expect_err("it has no rights under its prefix");
+        assert!(error.message.contains("groups that begin with 'team-weir-'"), "{error}");
+        prefixed.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(true));
         let risks = KafkaSink.preflight(&prefixed).await.expect("it has rights without the prefix");
         assert!(risks[0].contains("groups of this job begin with 'weir-'"), "{risks:?}");
         broker.allow_only("GROUP", "weir-preflight", &["DESCRIBE"]);

@@ -85,7 +85,7 @@ pub struct Position {
     pub kept: Arc<BTreeMap<Key, BTreeMap<String, String>>>,
     /// Only the stored form has it: the reader adds it at a checkpoint.
     pub known: Option<Box<Known>>,
-    /// What Weir 0.1 stores and reads instead: the ids of partitions that the submission lacks.
+    /// What a position without `known` has instead: the ids of partitions that the submission lacks.
     pub new_partitions: BTreeSet<String>,
 }
 

@@ -229,12 +229,9 @@ impl SourceReader for CdcReader {
     fn positions(&self) -> Result<Vec<SplitPosition>> {
         self.may_be_resumed.store(true, Relaxed);
         let mut tables = self.tables.clone();
-        for (SavedTable { submission, position, .. }, known) in tables.iter_mut().zip(&self.known) {
+        for (SavedTable { position, .. }, known) in tables.iter_mut().zip(&self.known) {
             let Some(position) = position else { continue };
-            let (known, submitted) = (known.lock().clone(), &submission.identity.partitions);
-            let new = known.identity.partitions.keys().filter(|id| !submitted.contains_key(*id));
-            position.new_partitions = new.cloned().collect();
-            position.known = Some(Box::new(known));
+            position.known = Some(Box::new(known.lock().clone()));
         }
         let position = shards::position(&tables);
         let hold = |is_finished| SplitPosition { split: HOLD, position: None, is_finished };
