@@ -167,26 +167,6 @@ fn own_job_with_another_sink_writes_there_once_and_is_not_compared() {
     assert!(!text(&output.stdout).contains("without faults"));
 }
 
-/// The old program is a script without `weir chaos` and its operators.
-#[test]
-#[ignore = "make test-long"]
-fn hash_sinks_are_compared_in_an_upgrade_from_an_old_release() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (old, weir) = (directory.path().join("old-weir"), weir_tests::weir());
-    let script = format!("#!/bin/sh\nunset WEIR_CHAOS_NODE\n[ $1 != chaos ] && exec {weir:?} \"$@\"\n");
-    std::fs::write(&old, script).expect("write the script");
-    std::fs::set_permissions(&old, Permissions::from_mode(0o755)).expect("make it a program");
-    for (input, status, wrong) in [("steady", 0, 0), ("varying", 1, 1)] {
-        let sinks =
-            format!("- {{uid: a, kind: hash, input: {input}}}\n- {{uid: b, kind: print, input: varying}}");
-        let flags = ["--upgrade-from", &old.display().to_string()];
-        let (output, report) = run_varying(directory.path(), 300, &sinks, &flags);
-        let records = &report["scenarios"][0]["sinks"][0]["records"];
-        assert_eq!(output.status.code(), Some(status));
-        assert!(records["found"] == 1 && records["wrong"] == wrong, "{records}");
-    }
-}
-
 /// There is one version here, so the old program is a script that writes down for whom it was started.
 #[test]
 #[ignore = "make test-long"]

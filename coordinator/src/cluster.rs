@@ -3,8 +3,7 @@
 //! `schedule/slots.rs`. Which workers get no tasks is in `cluster/service.rs`.
 
 pub(crate) mod demand;
-pub(crate) mod new_settings;
-pub(crate) mod releases;
+pub(crate) mod feature_level;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +12,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use weir_core::{Clock, JobId, WorkerId};
+use weir_core::{Clock, FeatureLevel, JobId, WorkerId};
 use weir_proto::v1::Register;
 
+use self::feature_level::{LevelState, LevelSurvey};
 use crate::cordons::Cordons;
 use crate::recovery::detector::{FailureDetector, WorkerLoss};
 use crate::recovery::incidents::{Incident, Incidents};
@@ -46,8 +46,7 @@ struct State {
     ledger: SlotLedger,
     awaiting: BTreeMap<JobId, oneshot::Sender<Vec<WorkerLink>>>,
     looked_at: Option<Duration>,
-    peer_versions: releases::PeerVersions,
-    has_older_site: bool,
+    level: LevelState,
     cordons: Cordons,
     incidents: Incidents,
     rollout: Rollout,
@@ -109,9 +108,12 @@ impl Cluster {
 
     /// Registers a worker. If its session is still valid, the session continues. Otherwise a new one begins,
     /// and the earlier one is lost with its tasks, because orders and reports may be missing.
-    pub(crate) fn attach(&self, register: Register, info: SessionInfo) -> AttachedSession {
+    ///
+    /// **Errors**: the worker is below the feature level.
+    pub(crate) fn attach(&self, register: Register, info: SessionInfo) -> Result<AttachedSession, String> {
         let now = self.inner.clock.monotonic();
         let mut state = self.inner.state.lock();
+        state.level.admit_worker(&register.version)?;
         let worker = info.worker.clone();
         let continues = |member: &&mut RegisteredWorker| {
             member.link.session() == register.session && !member.link.lost().is_cancelled()
@@ -119,12 +121,9 @@ impl Cluster {
         if let Some(member) = state.members.get_mut(&worker).filter(continues) {
             member.detector.heard(now);
             tracing::info!(%worker, "the worker continues its session with another connection");
-            return AttachedSession::Resumed(member.link.clone());
+            return Ok(AttachedSession::Resumed(member.link.clone()));
         }
         state.remove(&worker, "it attached again", now);
-        if releases::is_older(&register.version) {
-            state.ledger.mark_older(worker.clone());
-        }
         let slots = register.slots;
         tracing::info!(%worker, slots, data_address = register.data_address, "worker registered");
         let (link, detector) =
@@ -138,7 +137,31 @@ impl Cluster {
         let expecting = state.ledger.expecting(&worker);
         let grants = state.ledger.add_worker(worker, slots);
         state.hand_out(grants);
-        AttachedSession::New(link, expecting)
+        Ok(AttachedSession::New(link, expecting))
+    }
+
+    /// The release whose settings and formats every process of the cluster knows, now and later.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.inner.state.lock().level.level()
+    }
+
+    /// Why that is below the level of this program, with the remedy.
+    pub(crate) fn feature_level_reason(&self) -> String {
+        self.inner.state.lock().level.reason().to_owned()
+    }
+
+    /// This level counts from now on. It is durable.
+    pub(crate) fn set_feature_level(&self, level: FeatureLevel) {
+        self.inner.state.lock().level = LevelState::at(level);
+    }
+
+    /// See [`LevelState::begin_rise`].
+    pub(crate) fn begin_level_rise(&self, survey: &LevelSurvey, delay: Duration) -> bool {
+        let now = self.inner.clock.monotonic();
+        let mut state = self.inner.state.lock();
+        let State { members, level, .. } = &mut *state;
+        let workers = members.iter().map(|(id, member)| (id.0.as_str(), member.register.version.as_str()));
+        level.begin_rise(survey, &workers.collect(), now, delay)
     }
 
     /// A message of the worker has arrived.
@@ -231,11 +254,6 @@ impl Cluster {
         rx
     }
 
-    /// Whether some worker cannot restart regions.
-    pub(crate) fn has_older_worker(&self) -> bool {
-        self.inner.state.lock().has_older_worker()
-    }
-
     /// Whether a worker gets tasks.
     pub(crate) fn is_open(&self, worker: &WorkerId) -> bool {
         self.inner.state.lock().ledger.access(worker) == SlotAccess::Open
@@ -249,10 +267,6 @@ impl Cluster {
         needed: u32,
     ) -> Result<Vec<WorkerLink>, Obstacle> {
         let mut state = self.inner.state.lock();
-        // Only a whole attempt asks whether a worker of the release before can have the job.
-        if state.has_older_worker() || !state.ledger.older().is_empty() {
-            return Err(Obstacle::OlderWorker);
-        }
         let slots = state.ledger.replace(job, lost, needed).ok_or(Obstacle::NoSlots)?;
         let link = |worker| state.members.get(worker).map(|member| member.link.clone());
         slots.iter().map(link).collect::<Option<_>>().ok_or(Obstacle::NoSlots)
@@ -323,10 +337,6 @@ impl Cluster {
 }
 
 impl State {
-    fn has_older_worker(&self) -> bool {
-        self.members.values().any(|member| !member.register.restarts_regions)
-    }
-
     fn member(&mut self, link: &WorkerLink) -> Option<&mut RegisteredWorker> {
         self.members.get_mut(link.worker()).filter(|member| member.link.is(link))
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_checkpoint::OpenStore;
+use weir_core::FeatureLevel;
 use weir_expr::Functions;
 use weir_proto::net::{Network, Tcp};
 
@@ -64,6 +65,8 @@ pub struct CoordinatorConfig {
     pub shutdown_timeout: Duration,
     /// Whether workers that are lost or fail again and again get no tasks for a while. Default: yes.
     pub cordons_sick_workers: bool,
+    /// The feature level does not rise above this while this coordinator leads. Default: its own.
+    pub max_feature_level: FeatureLevel,
     /// What happens to running jobs then. Default: the next coordinator on the same directory resumes them.
     pub at_shutdown: AtShutdown,
     /// Seed of job ids, for tests and simulation; from the operating system when absent.
@@ -114,6 +117,7 @@ impl CoordinatorConfig {
             enumerate_timeout: Duration::from_secs(60),
             shutdown_timeout: Duration::from_secs(10),
             cordons_sick_workers: true,
+            max_feature_level: FeatureLevel::CURRENT,
             at_shutdown: AtShutdown::Suspend,
             seed: None,
             open_store: None,

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use weir_core::{Clock, metric};
+use weir_proto::v1::BeginStage;
 use weir_raft::{Handle, LogFiles, Node, NodeError, NodeOptions, Status};
 
 use crate::data_dir::{earlier_term, log_dir};
@@ -19,7 +20,7 @@ use crate::inherited;
 use crate::job::archive::Archive;
 use crate::leading::{Doors, Equipment, lead};
 use crate::members::peers::Peers;
-use crate::members::{Own, begin, check_versions, hand_over, is_removed, joined};
+use crate::members::{NUMBERS, Own, begin, check_versions, hand_over, is_removed, joined};
 use crate::meta::MetaLog;
 use crate::meta::replicated::ReplicatedMeta;
 
@@ -87,10 +88,13 @@ impl Member {
         let (network, clock) =
             (Arc::clone(&self.equipment.config.network), Arc::clone(&self.equipment.clock));
         check_versions(&self.own.replication, &network, &clock).await?;
+        let had_no_data = earlier_term == 0 && begin::stage(files.directory()) != BeginStage::Member;
         let id = tokio::select! {
             id = begin::until_member(&files, earlier_term, &self.own, &network, &clock) => id?,
             () = shutdown.cancelled() => return Ok(()),
         };
+        // One that has joined a running cluster has a greater number.
+        let is_new_cluster = had_no_data && id < NUMBERS;
         let options = NodeOptions {
             id,
             election_timeout: self.own.replication.election_timeout,
@@ -110,7 +114,7 @@ impl Member {
             failed = joined::follow(&self.data_dir, &self.own.replication, &log) => failed,
             never = peers.follow_members(&log) => match never {},
             () = self.until_removed(&log) => Err(CoordinatorError::Member(NodeError::Removed)),
-            led = self.lead_when_elected(&log, shutdown) => led,
+            led = self.lead_when_elected(&log, is_new_cluster, shutdown) => led,
         };
         if led.is_ok() {
             self.hand_over(&log).await;
@@ -121,6 +125,7 @@ impl Member {
     async fn lead_when_elected(
         &self,
         log: &Handle,
+        is_new_cluster: bool,
         shutdown: &CancellationToken,
     ) -> Result<(), CoordinatorError> {
         let mut status = log.status();
@@ -139,7 +144,7 @@ impl Member {
                 () = shutdown.cancelled() => break,
             };
             tracing::info!(term, "this coordinator leads");
-            match self.lead_in(term, log, shutdown).await {
+            match self.lead_in(term, log, is_new_cluster, shutdown).await {
                 // Another one was elected before the jobs were read.
                 Err(CoordinatorError::Replicated { source }) => {
                     tracing::warn!(%source, "cannot read the jobs yet");
@@ -155,6 +160,7 @@ impl Member {
         &self,
         term: u64,
         log: &Handle,
+        is_new_cluster: bool,
         shutdown: &CancellationToken,
     ) -> Result<(), CoordinatorError> {
         let meta = ReplicatedMeta::new(log.clone(), term);
@@ -175,7 +181,7 @@ impl Member {
             std::future::pending().await
         };
         tokio::select! {
-            led = lead(&context, &self.equipment.config, &self.doors, shutdown) => led,
+            led = lead(&context, &self.equipment.config, &self.doors, is_new_cluster, shutdown) => led,
             () = deposed => Ok(()),
         }
     }

@@ -23,6 +23,7 @@ use crate::config::{AtShutdown, CoordinatorConfig};
 use crate::drains;
 use crate::error::CoordinatorError;
 use crate::export::Exports;
+use crate::feature_level::{self, LevelRules};
 use crate::gauges::Gauges;
 use crate::job::archive::Archive;
 use crate::job::documents;
@@ -30,7 +31,6 @@ use crate::job::launch;
 use crate::job::letters;
 use crate::job::lineage;
 use crate::job::master::{CoordinatorContext, JobMessage, StepTimeouts};
-use crate::job::older_process;
 use crate::job::table::JobTable;
 use crate::meta::MetaLog;
 use crate::named::Drivers;
@@ -138,16 +138,19 @@ impl Equipment {
 }
 
 /// Leads until `shutdown`, or until another coordinator does. Then no job runs here any more.
+/// `is_new_cluster` is as in [`LevelRules`].
 ///
-/// **Errors**: jobs that cannot be read.
+/// **Errors**: jobs that cannot be read, or a feature level above this program.
 pub(crate) async fn lead(
     context: &CoordinatorContext,
     config: &CoordinatorConfig,
     doors: &Doors,
+    is_new_cluster: bool,
     shutdown: &CancellationToken,
 ) -> Result<(), CoordinatorError> {
     let closing = CancellationToken::new();
     let _closes_when_dropped = closing.clone().drop_guard();
+    feature_level::load(context).await?;
     let (meta, audit) = (Arc::clone(&context.meta), AuditLog::new(&config.data_dir));
     let access = Access::load(meta, config.admin_token.as_deref(), audit, Arc::clone(&context.clock)).await?;
     places::settle_list(context.meta.as_ref()).await?;
@@ -163,10 +166,13 @@ pub(crate) async fn lead(
     // their tasks.
     doors.workers.send_replace(Some((context.term, workers)));
     let site = Site::start(context, config, closing.child_token()).await;
-    tokio::select! {
-        () = launch::resume_all(left, context) => {}
-        () = context.deposed.cancelled() => {}
+    let site_level = site.as_ref().map(|site| site.bucket.oldest_site);
+    let level_rules = LevelRules { max_level: config.max_feature_level, site_level, is_new_cluster };
+    if is_new_cluster {
+        // Before its first job.
+        context.deposed.run_until_cancelled(feature_level::try_to_raise(context, level_rules)).await;
     }
+    context.deposed.run_until_cancelled(launch::resume_all(left, context)).await;
     context.jobs_live.cancel();
     lineage::resume(context).await;
     let bucket = site.as_ref().map(|site| site.bucket.clone());
@@ -180,7 +186,7 @@ pub(crate) async fn lead(
     let is_deposed = tokio::select! {
         () = watch_over(context, config.heartbeat_interval / 2) => false,
         () = drains::watch(context, config) => false,
-        () = older_process::watch_peers(context) => false,
+        () = feature_level::watch(context, level_rules) => false,
         () = documents::expire(context) => false,
         () = letters::expire(context) => false,
         () = shutdown.cancelled() => false,

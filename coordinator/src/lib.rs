@@ -23,6 +23,7 @@ mod drains;
 mod election;
 mod error;
 mod export;
+mod feature_level;
 mod gauges;
 mod http;
 mod inherited;

@@ -232,7 +232,7 @@ mod tests {
 
         let worker = WorkerId("late".into());
         let info = SessionInfo { worker, data_address: String::new(), session: 1, leader_term: 1 };
-        let AttachedSession::New(link, _) = cluster.attach(v1::Register::default(), info) else {
+        let Ok(AttachedSession::New(link, _)) = cluster.attach(v1::Register::default(), info) else {
             panic!("the worker is new")
         };
         let mut orders = std::pin::pin!(link.open(0).0);

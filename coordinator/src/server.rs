@@ -253,7 +253,9 @@ impl BoundCoordinator {
                     tracing::info!(address = %local_addr, term, "coordinator serves");
                     let meta = Arc::new(MetaFiles::open(&data_dir, term)?);
                     let context = equipment.context(term, meta, Archive::open(&data_dir)?)?;
-                    lead(&context, &equipment.config, &doors, &shutdown).await
+                    // Its only worker starts with it.
+                    let is_new_cluster = true;
+                    lead(&context, &equipment.config, &doors, is_new_cluster, &shutdown).await
                 }
                 Seat::Member(replication, files, _lock) => {
                     tracing::info!(address = %local_addr, id = replication.id, "coordinator serves");

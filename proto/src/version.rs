@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use weir_core::FeatureLevel;
+
 /// The version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -22,7 +24,7 @@ impl fmt::Display for TooFarApart {
         let TooFarApart { who, theirs, own } = self;
         write!(
             f,
-            "{who} has version {theirs}, this coordinator {own}: they may be one release (0.1 and 0.2) \
+            "{who} has version {theirs}, this coordinator {own}: they may be one release (0.3 and 0.4) \
              apart; upgrade by one release after another (docs/operating/upgrade.md)"
         )
     }
@@ -43,17 +45,8 @@ pub fn check(who: &str, theirs: &str) -> Result<(), TooFarApart> {
 
 /// A release is MAJOR.MINOR; its patches are compatible with each other.
 fn are_neighbours(one: &str, other: &str) -> bool {
-    match (release(one), release(other)) {
-        (Some((major, minor)), Some((other_major, other_minor))) => {
-            major == other_major && minor.abs_diff(other_minor) <= 1
-        }
-        _ => false,
-    }
-}
-
-fn release(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split(['.', '-', '+']);
-    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    let levels = FeatureLevel::of_version(one).zip(FeatureLevel::of_version(other));
+    levels.is_some_and(|(one, other)| one.is_next_to(other))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::path::Path;
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-const RELEASE_BEFORE: &str = "0.2.0";
+const RELEASE_BEFORE: &str = "0.3.0";
 /// Fields between the coordinator and the workers of a release that is upgraded all at once. No client sees
 /// them, and their numbers are reserved.
 const RETIRED: [&str; 2] = ["Publish.kept = 9: Repeated Message Committable", "Publish.keep = 10: Bool"];

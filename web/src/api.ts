@@ -121,7 +121,7 @@ export interface Worker {
 export interface Update {
   now_unix_ms: number;
   jobs: { summary: Summary; vitals: Vitals }[];
-  workers: { version: string; workers: Worker[]; absent_workers: Worker[]; slots_total: number; slots_available: number; workers_wanted: number };
+  workers: { version: string; workers: Worker[]; absent_workers: Worker[]; slots_total: number; slots_available: number; workers_wanted: number; feature_level: string; feature_level_reason: string };
   coordinators: {
     term: number;
     leader_id: number;

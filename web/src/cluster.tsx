@@ -45,6 +45,7 @@ export function ClusterPage({ update: { workers, coordinators } }: { update: Upd
         ["State in memory", bytes(workers.workers.reduce((sum, worker) => sum + worker.memory_used_bytes, 0))],
         ["Coordinators", count(coordinators.coordinators.length)],
         ["Election term", count(coordinators.term)],
+        ["Feature level", workers.feature_level || "0.3", workers.feature_level_reason || undefined],
       ]} />
       <Card title="Workers">
         {all.length === 0

@@ -223,6 +223,8 @@ impl Cluster {
             slots_available: state.ledger.free(),
             absent_workers: gone.map(shown).collect(),
             workers_wanted: state.workers_wanted(now),
+            feature_level: state.level.level().to_string(),
+            feature_level_reason: state.level.reason().to_owned(),
         }
     }
 }

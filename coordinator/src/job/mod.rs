@@ -19,7 +19,6 @@ pub mod lifecycle;
 pub(crate) mod lineage;
 pub(crate) mod master;
 mod mqtt_sessions;
-pub(crate) mod older_process;
 pub(crate) mod orders;
 pub mod outbox;
 mod plans;

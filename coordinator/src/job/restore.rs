@@ -90,17 +90,13 @@ impl Restore {
         &self.tasks
     }
 
-    /// `reads_packed` says whether all workers read task states of version 6.
-    pub(super) fn to_wire(
-        &self,
-        reads_packed: bool,
-    ) -> Result<BTreeMap<TaskKey, v1::TaskRestore>, CheckpointError> {
+    pub(super) fn to_wire(&self) -> Result<BTreeMap<TaskKey, v1::TaskRestore>, CheckpointError> {
         let Some(point) = &self.point else { return Ok(BTreeMap::new()) };
         let wire = |(task, state): (&TaskKey, &KeptState)| {
             let restore = v1::TaskRestore {
                 task: Some((*task).into()),
                 checkpoint_id: point.manifest.checkpoint.0,
-                state: state.encode_for(reads_packed)?.to_vec(),
+                state: state.encode()?.to_vec(),
                 store: point.store.clone(),
                 rewound: point.rewound.clone().into_iter().collect(),
                 inherits_objects: point.inherits_objects,

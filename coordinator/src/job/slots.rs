@@ -13,13 +13,12 @@ use tokio::sync::oneshot::error::TryRecvError;
 use weir_checkpoint::Manifest;
 use weir_core::{JobId, WorkerId};
 use weir_graph::JobPlan;
-use weir_operator_api::sink::HELD_CHANGES_TABLE;
 
 use super::attempt::Placement;
 use super::lifecycle::Stage;
 use super::orders::CheckpointRequest;
 use super::submit::PreparedJob;
-use crate::cluster::{Cluster, new_settings};
+use crate::cluster::Cluster;
 use crate::schedule::assign::preferred_slots;
 use crate::worker_link::WorkerLink;
 
@@ -60,18 +59,11 @@ impl Slots {
     /// workers may have enough local copies of its state to be worth an uneven spread.
     pub(super) fn request(&mut self, job: &PreparedJob, restored: Option<&Manifest>, before: &Placement) {
         let needed = job.plan.slots_needed();
-        let has_new_state = |manifest: &Manifest| has_held_changes(manifest) || manifest.needs_packing();
-        let is_too_new = new_settings::is_too_new(&job.graph) || restored.is_some_and(has_new_state);
-        // An older worker may have registered during the checkpoint of a move, and got the job.
-        let asks_again = is_too_new && self.cluster.avoid_older_workers(self.job);
-        if self.request.is_some() && std::mem::take(&mut self.moving.granted) == needed && !asks_again {
+        if self.request.is_some() && std::mem::take(&mut self.moving.granted) == needed {
             return;
         }
         if self.request.take().is_some() {
             self.cluster.release_slots(self.job);
-        }
-        if is_too_new {
-            self.cluster.avoid_older_workers(self.job);
         }
         let suspects = std::mem::take(&mut self.suspects);
         let is_large = restored.is_some_and(|manifest| manifest.state_bytes() >= STAYING_BYTES_MIN);
@@ -143,10 +135,4 @@ impl Slots {
         }
         is_reserved
     }
-}
-
-/// Whether a sink has saved rows that a worker of 0.2 would not restore.
-fn has_held_changes(manifest: &Manifest) -> bool {
-    let subtasks = manifest.operators.iter().flat_map(|operator| &operator.subtasks);
-    subtasks.flat_map(|subtask| &subtask.tables).any(|table| table.name == HELD_CHANGES_TABLE)
 }

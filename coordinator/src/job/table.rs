@@ -353,7 +353,6 @@ impl JobTable {
         // Between the grant and the next look of its master, a job still awaits what it has.
         if let Some(needed) = record.slots_awaited().filter(|_| self.inner.cluster.awaits_slots(id)) {
             details.waiting_for = failure::waiting_for(needed, self.inner.cluster.free_slots(id));
-            details.waiting_for += self.inner.cluster.why_not_older(id);
             if let closed @ 1.. = self.inner.cluster.closed_slots() {
                 details.waiting_for +=
                     &format!("; {closed} more on workers that get no tasks ('weir worker list')");

@@ -135,7 +135,8 @@ impl Peers {
                     rest = messages.lock().await.recv().await?;
                 }
                 let part = rest.split_to(rest.len().min(PART_BYTES));
-                let message = PeerMessage { sender_address, part, is_last: rest.is_empty() };
+                let version = weir_proto::VERSION.to_owned();
+                let message = PeerMessage { sender_address, part, is_last: rest.is_empty(), version };
                 Some((message, rest))
             }
         });

@@ -288,11 +288,9 @@ struct PlacedBody {
     splits: Bytes,
     #[prost(btree_map = "string, string", tag = "7")]
     addresses: BTreeMap<String, String>,
-    /// Older programs do not adopt the tasks then. So it is also set when regions have restarted: they would
-    /// take a replaced task for the one that counts, and use the number of a region attempt again.
     #[prost(bool, tag = "8")]
     is_ending: bool,
-    /// `is_ending` is set for older programs only.
+    /// Releases up to 0.3 set both flags for an attempt that goes on after a restart of regions.
     #[prost(bool, tag = "9")]
     goes_on: bool,
 }
@@ -364,8 +362,8 @@ impl From<&PlacedAttempt> for PlacedBody {
             tasks: placed.placement.iter().map(task).collect(),
             splits: placed.splits.clone(),
             addresses: placed.addresses.iter().map(|(worker, at)| (worker.0.clone(), at.clone())).collect(),
-            is_ending: placed.is_ending || !placed.restarted.is_empty(),
-            goes_on: !placed.is_ending && !placed.restarted.is_empty(),
+            is_ending: placed.is_ending,
+            goes_on: false,
         }
     }
 }
@@ -734,13 +732,14 @@ mod tests {
     }
 
     #[test]
-    fn older_programs_do_not_adopt_an_attempt_in_which_regions_have_restarted() {
+    fn attempt_in_which_regions_have_restarted_is_read_also_as_0_3_wrote_it() {
         for is_ending in [false, true] {
             let placed = sample().placed.expect("it is placed");
             let restarted = placed.placement.keys().take(1).map(|task| (*task, 9)).collect();
             let placed = PlacedAttempt { restarted, is_ending, ..placed };
             let body = PlacedBody::from(&placed);
-            assert!(body.is_ending);
+            let released = PlacedBody { is_ending: true, goes_on: !is_ending, ..body.clone() };
+            assert_eq!(PlacedAttempt::from(released), placed);
             assert_eq!(PlacedAttempt::from(body), placed);
         }
     }

@@ -18,7 +18,7 @@ use std::fmt::Debug;
 use async_trait::async_trait;
 use bytes::Bytes;
 use weir_checkpoint::{Incarnation, layout};
-use weir_core::{CheckpointId, FencingToken, JobId, OperatorUid, WorkerId};
+use weir_core::{CheckpointId, FeatureLevel, FencingToken, JobId, OperatorUid, WorkerId};
 use weir_proto::v1::{RetainedState, SinkTotals, TaskMetrics};
 
 use crate::error::CoordinatorError;
@@ -229,6 +229,8 @@ pub(crate) enum ClusterValue {
     Tokens,
     /// The databases, tables and views of SQL.
     Catalog,
+    /// The feature level, as text.
+    FeatureLevel,
 }
 
 impl ClusterValue {
@@ -238,8 +240,14 @@ impl ClusterValue {
             ClusterValue::Cordons => "cordons",
             ClusterValue::Tokens => "tokens",
             ClusterValue::Catalog => "catalog",
+            ClusterValue::FeatureLevel => "feature-level",
         }
     }
+}
+
+/// Reads what [`MetaLog::keep_feature_level`] has written.
+pub(crate) fn decode_level(stored: &[u8]) -> Option<FeatureLevel> {
+    FeatureLevel::of_version(std::str::from_utf8(stored).ok()?)
 }
 
 /// Stores the metadata of each job.
@@ -269,6 +277,11 @@ pub(crate) trait MetaLog: Send + Sync + Debug {
     /// A value of the cluster, if it was ever written.
     async fn load_value(&self, which: ClusterValue) -> Result<Option<Bytes>, CoordinatorError> {
         self.load_entry(which.name()).await
+    }
+
+    /// Writes the feature level durably.
+    async fn keep_feature_level(&self, level: FeatureLevel) -> Result<(), NotDurable> {
+        self.keep_value(ClusterValue::FeatureLevel, level.to_string().into()).await
     }
 
     /// Whether other coordinators keep it, too.

@@ -16,17 +16,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
-use weir_core::JobId;
 use weir_core::fail_point::{self, reached};
+use weir_core::{FeatureLevel, JobId};
 use weir_proto::v1::JobDetails;
 use weir_raft::{Change, Command, Effect, Handle, MemberId, NotChanged, Table};
 
 use super::files::{from_value, to_value};
-use super::{JobMeta, MetaLog, NotDurable};
+use super::{ClusterValue, JobMeta, MetaLog, NotDurable, decode_level};
 use crate::error::CoordinatorError;
 
 const JOBS: &str = "job/";
 const ENDED: &str = "ended/";
+/// Written with the feature level, of which 0.3 knows nothing. A leader of 0.3 takes this for a job that it
+/// cannot read, and ends with an error that quotes the key.
+const BARRIER_TO_0_3: &str = "job/this-cluster-needs-weir-0.4-or-later";
 /// Before the key of a value that was taken over from files.
 const INHERITED: &str = "inherited/";
 /// So many bytes of them go into one command. A sync for each of a thousand ended jobs could outlast the
@@ -34,6 +37,12 @@ const INHERITED: &str = "inherited/";
 const INHERITED_BYTES: usize = 1024 * 1024;
 /// How often a write is tried when others change the same value. Only a master that has panicked leaves any.
 const TRIES_MAX: u32 = 16;
+
+/// The feature level in a table, as any member sees it.
+pub(crate) fn feature_level(table: &Table) -> FeatureLevel {
+    let stored = table.get(ClusterValue::FeatureLevel.name());
+    stored.and_then(|stored| decode_level(stored)).unwrap_or(FeatureLevel::OLDEST)
+}
 
 /// The replicated metadata, as the leader of a term writes it.
 #[derive(Clone, Debug)]
@@ -155,8 +164,9 @@ impl MetaLog for ReplicatedMeta {
             from_value(value, key)
                 .map_err(|source| CoordinatorError::JobFile { path: key.to_owned().into(), source })
         };
-        let jobs: Result<Vec<JobMeta>, _> =
-            self.log.read(|table| table.with_prefix(JOBS).map(read).collect());
+        let jobs: Result<Vec<JobMeta>, _> = self.log.read(|table| {
+            table.with_prefix(JOBS).filter(|(key, _)| *key != BARRIER_TO_0_3).map(read).collect()
+        });
         let mut jobs = jobs?;
         jobs.sort_by_key(|job| (job.submitted_at_unix_ms, job.job));
         Ok(jobs)
@@ -172,6 +182,16 @@ impl MetaLog for ReplicatedMeta {
 
     async fn load_entry(&self, key: &str) -> Result<Option<Bytes>, CoordinatorError> {
         Ok(self.log.read(|table| table.get(key).cloned()))
+    }
+
+    async fn keep_feature_level(&self, level: FeatureLevel) -> Result<(), NotDurable> {
+        let key = ClusterValue::FeatureLevel.name();
+        let text = level.to_string();
+        self.commit(key, |table| {
+            let barrier = table.change(BARRIER_TO_0_3, Some(&[u8::MAX]));
+            Some(vec![table.change(key, Some(text.as_bytes())), barrier])
+        })
+        .await
     }
 
     fn has_others(&self) -> bool {

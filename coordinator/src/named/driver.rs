@@ -15,7 +15,6 @@ use super::{rebuild, runs};
 use crate::job::failure;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::{CoordinatorContext, JobMessage};
-use crate::job::older_process::older_process;
 use crate::job::orders::TakenCheckpoint;
 use crate::job::submit::PreparedJob;
 use crate::job::table::NotAdmitted;
@@ -189,10 +188,8 @@ impl Driver {
     async fn start(&mut self, book: &Book) -> Result<Option<Event>, Rejection> {
         let Succession { mut job, mut found, judgement, one_way } = self.examine(book).await?;
         if let Some((origin, point)) = &mut found {
-            // A leader of 0.2 would delete the objects with their checkpoint.
-            point.inherits_objects = book.passes_on(&origin.store, &origin.manifest)
-                && point.store.is_empty()
-                && older_process(&self.context).is_none();
+            point.inherits_objects =
+                book.passes_on(&origin.store, &origin.manifest) && point.store.is_empty();
         }
         job.splits = enumerate(&job.plan, &judgement.known, &self.context.listing()).await?;
         job.risks = judgement.risks;

@@ -170,7 +170,7 @@ fn checked(
     let settings = Settings::new("", &reading.settings);
     let described = source.describe(&settings);
     let problems = settings.finish();
-    weir_graph::remove_unknown_fields(&mut reading.settings, problems)
+    weir_core::settings::remove_unknown_fields(&mut reading.settings, problems)
         .map_err(|problem| format!("its rows cannot be read back ({problem})"))?;
     let read = described.ok_or("its rows cannot be read back")?.schema;
     let differs = |name: &&String| {

@@ -55,9 +55,6 @@ pub enum Obstacle {
     /// Its final state is durable, and part of all later checkpoints.
     #[error("a region that failed has a task that has finished")]
     Finished,
-    /// It would end the tasks that are to run on.
-    #[error("a worker has an older version")]
-    OlderWorker,
     /// One outage would use up a restart for each region, and a region that keeps failing would leave the job
     /// RUNNING without output.
     #[error("regions have restarted already since the last checkpoint")]
@@ -90,8 +87,6 @@ pub struct Situation<'a> {
     pub joint_operators: BTreeSet<OperatorUid>,
     /// See there.
     pub last_cut: LastCut,
-    /// Whether some worker cannot restart regions.
-    pub has_older_worker: bool,
     /// Whether regions are placed again, and do not run yet.
     pub is_starting: bool,
 }
@@ -123,7 +118,6 @@ impl Situation<'_> {
             LastCut::Restored => Err(Obstacle::FailedAgain),
             LastCut::Savepoint => Err(Obstacle::Savepoint),
             _ if !tasks.is_disjoint(&self.finished) => Err(Obstacle::Finished),
-            _ if self.has_older_worker => Err(Obstacle::OlderWorker),
             _ if self.is_starting => Err(Obstacle::FailedAgain),
             LastCut::Checkpoint => Ok(tasks),
         }

@@ -102,10 +102,6 @@ pub struct SlotLedger {
     access: BTreeMap<WorkerId, SlotAccess>,
     /// Workers that are about to leave: they are taken last.
     last: BTreeSet<WorkerId>,
-    /// Workers of the release before: they are taken only when all others are full.
-    older: BTreeSet<WorkerId>,
-    /// Jobs with settings that those lack. It counts only while they wait.
-    too_new: BTreeSet<JobId>,
     /// Slots that jobs hold on workers that have not registered yet.
     expected: BTreeMap<WorkerId, BTreeMap<JobId, u32>>,
     waiting: Vec<(JobId, u32)>,
@@ -125,26 +121,6 @@ impl SlotLedger {
         self.serve()
     }
 
-    /// This worker, which is about to be added, runs the release before.
-    pub fn mark_older(&mut self, worker: WorkerId) {
-        self.older.insert(worker);
-    }
-
-    /// The workers that do.
-    pub fn older(&self) -> &BTreeSet<WorkerId> {
-        &self.older
-    }
-
-    /// The present or next request of a job gets no slots on them.
-    pub fn mark_too_new(&mut self, job: JobId) {
-        self.too_new.insert(job);
-    }
-
-    /// Whether that keeps a waiting job from some worker.
-    pub fn is_too_new(&self, job: JobId) -> bool {
-        !self.older.is_empty() && self.too_new.contains(&job) && self.waiting.iter().any(|it| it.0 == job)
-    }
-
     /// A job has tasks on workers that have not registered yet, and holds these slots there.
     pub fn expect(&mut self, job: JobId, slots: BTreeMap<WorkerId, u32>) {
         for (worker, count) in slots {
@@ -161,7 +137,6 @@ impl SlotLedger {
     /// others.
     pub fn remove_worker(&mut self, worker: &WorkerId) -> Vec<SlotGrant> {
         self.workers.remove(worker);
-        self.older.remove(worker);
         self.access.remove(worker);
         self.serve()
     }
@@ -248,7 +223,6 @@ impl SlotLedger {
 
     fn forget(&mut self, job: JobId) {
         self.preferred.remove(&job);
-        self.too_new.remove(&job);
         self.waiting.retain(|(waiting, _)| *waiting != job);
         self.expected.retain(|_, held| {
             held.remove(&job);
@@ -425,23 +399,8 @@ impl SlotLedger {
         self.choose(self.held_by(job), self.offered(job, &[]), held)
     }
 
-    /// Chooses among `free` slots, as few as possible on older workers.
-    fn choose(
-        &self,
-        needed: u32,
-        mut free: BTreeMap<WorkerId, u32>,
-        wanted: impl Fn(&WorkerId) -> Option<u32>,
-    ) -> Option<Vec<WorkerId>> {
-        let older = self.older.iter().filter_map(|worker| free.remove_entry(worker)).collect();
-        let lacking = free.values().fold(needed, |lacking, free| lacking.saturating_sub(*free));
-        let rest = self.choose_alike(lacking, older, &wanted)?;
-        let mut chosen = self.choose_alike(needed - lacking, free, wanted)?;
-        chosen.extend(rest);
-        Some(chosen)
-    }
-
     /// Chooses among `free` slots, first so many as are `wanted` on each worker that stays.
-    fn choose_alike(
+    fn choose(
         &self,
         needed: u32,
         mut free: BTreeMap<WorkerId, u32>,
@@ -466,24 +425,16 @@ impl SlotLedger {
             let own = if self.access(worker) == SlotAccess::Open { u32::MAX } else { slots.own(job) };
             (worker.clone(), slots.free_despite(Some(job), is_behind).min(own))
         };
-        let is_too_new = self.is_too_new(job);
-        staying.filter(|(worker, _)| !is_too_new || !self.older.contains(*worker)).map(offer).collect()
+        staying.map(offer).collect()
     }
 
     /// Tells how many slots a job could have if it were alone.
     fn reach(&self) -> impl Fn(JobId) -> u32 {
         let open: u32 = self.open().map(|(_, slots)| slots.total).sum();
         let cordoned = self.access.iter().filter(|(_, access)| **access == SlotAccess::Cordoned);
-        let cordoned: Vec<(&WorkerId, &WorkerSlots)> =
-            cordoned.filter_map(|(worker, _)| self.workers.get_key_value(worker)).collect();
-        let older = self.older.iter().filter(|worker| self.access(worker) == SlotAccess::Open);
-        let older: u32 = older.filter_map(|worker| self.workers.get(worker)).map(|slots| slots.total).sum();
-        move |job| {
-            let is_too_new = self.too_new.contains(&job);
-            let usable = cordoned.iter().filter(|(worker, _)| !is_too_new || !self.older.contains(*worker));
-            usable.map(|(_, slots)| slots.own(job)).sum::<u32>()
-                + if is_too_new { open - older } else { open }
-        }
+        let cordoned: Vec<&WorkerSlots> =
+            cordoned.filter_map(|(worker, _)| self.workers.get(worker)).collect();
+        move |job| open + cordoned.iter().map(|slots| slots.own(job)).sum::<u32>()
     }
 
     /// The place of the first waiting job, from `start` on, that the cluster is large enough for.

@@ -15,8 +15,10 @@ use weir_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
 use weir_raft::{Handle, MemberId, NotChanged, members};
 
 use crate::access::{Access, Action, Credentials};
+use crate::cluster::feature_level::admit;
 use crate::data_dir::log_dir;
 use crate::members::{NUMBERS, Own, begin, hand_over, next_id};
+use crate::meta::replicated::feature_level;
 
 /// Most bytes of one message of the log: a snapshot with the metadata of all jobs.
 const MESSAGE_BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -162,6 +164,9 @@ impl PeerService for Coordinators {
             // The others could not connect to it: it would be heard, and never hear an answer.
             if sender != part.sender_address {
                 peer.check_address(&part.sender_address).map_err(Status::permission_denied)?;
+                // Unheard, an older coordinator neither votes nor gets votes. It logs the reason.
+                let level = log.read(feature_level);
+                admit("the sender", &part.version, level).map_err(Status::failed_precondition)?;
                 sender.clone_from(&part.sender_address);
             }
             if message.len() + part.part.len() > MESSAGE_BYTES_MAX {

@@ -13,5 +13,4 @@ mod report_queue;
 mod sql;
 mod submission;
 pub(crate) mod tokens;
-pub(crate) mod upgrade;
 pub(crate) mod worker_facing;

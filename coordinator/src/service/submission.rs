@@ -6,7 +6,7 @@ use weir_core::Problem;
 use weir_core::error::report;
 use weir_proto::{convert, v1};
 
-use super::upgrade;
+use crate::feature_level;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::CoordinatorContext;
 use crate::job::request_key::RequestKey;
@@ -50,10 +50,9 @@ pub(super) async fn check(
         Ok(graph) => graph,
         Err(all) => return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(all)),
     };
-    let (graph, upgrade_risks) = upgrade::fitted(graph, context).await;
     let mut prepared = prepare(graph, request, context).await;
     if let Ok((job, found)) = &prepared {
-        let mut problems = upgrade::problems(&job.graph, context).await;
+        let mut problems = feature_level::problems(&job.graph, context);
         if let Some((origin, point)) = found {
             problems.extend(taken_sessions(job, (origin, &point.manifest), None, context));
         }
@@ -63,7 +62,6 @@ pub(super) async fn check(
     }
     Ok(match prepared {
         Ok((mut job, found)) => {
-            job.risks.extend(upgrade_risks);
             if let Some((origin, point)) = &found {
                 let repeats = repeated_output(&job, (origin, &point.manifest), key, context);
                 job.risks.extend(repeats);
@@ -80,7 +78,6 @@ pub(super) async fn verdicts(
     context: &CoordinatorContext,
 ) -> Result<v1::CheckJobResponse, Status> {
     let (graph, request) = read(request)?;
-    let (graph, upgrade_risks) = upgrade::fitted(graph, context).await;
     let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
         Ok(graph) => examine(graph, request, context).await,
         Err(problems) => Err(problems),
@@ -90,8 +87,7 @@ pub(super) async fn verdicts(
             if let Some((origin, point)) = &found {
                 judgement.risks.extend(repeated_output(&job, (origin, &point.manifest), None, context));
             }
-            judgement.risks.extend(upgrade_risks);
-            judgement.problems.extend(upgrade::problems(&job.graph, context).await);
+            judgement.problems.extend(feature_level::problems(&job.graph, context));
             (judgement.verdicts, judgement.problems, judgement.risks)
         }
         Err(problems) => (Vec::new(), problems, Vec::new()),

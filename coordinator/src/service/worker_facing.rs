@@ -95,9 +95,7 @@ impl WorkerLinkService for WorkerFacing {
         // It tries again, because certificates are renewed without a restart.
         peer.check_address(&register.data_address).map_err(Status::permission_denied)?;
         if let Err(reason) = check(&register) {
-            tracing::warn!(worker = register.worker, reason, "worker refused");
-            let refused = self.unnumbered(Order::Refused(v1::Refused { reason }));
-            return Ok(Response::new(Box::pin(futures::stream::iter([Ok(refused)]))));
+            return Ok(self.refuse(&register.worker, reason));
         }
         // Its lease counts from when it has sent this.
         if !self.still_leads().await {
@@ -107,7 +105,11 @@ impl WorkerLinkService for WorkerFacing {
             self.context.cluster.was_crashed(&register);
         }
         tokio::spawn(self.clone().forward_crashes(std::mem::take(&mut register.crashes)));
-        let (session, orders) = self.begin_session(register);
+        let worker = register.worker.clone();
+        let (session, orders) = match self.begin_session(register) {
+            Ok(begun) => begun,
+            Err(reason) => return Ok(self.refuse(&worker, reason)),
+        };
         // Jobs still hold the link of a lost worker, so the stream does not end by itself.
         let over = [session.link.lost().clone(), session.replaced.clone(), self.closing.clone()];
         tokio::spawn(self.clone().serve_stream(session, reports));
@@ -152,6 +154,13 @@ impl WorkerFacing {
         }
     }
 
+    /// The answer that makes a worker end.
+    fn refuse(&self, worker: &str, reason: String) -> Response<Orders> {
+        tracing::warn!(worker, reason, "worker refused");
+        let refused = self.unnumbered(Order::Refused(v1::Refused { reason }));
+        Response::new(Box::pin(futures::stream::iter([Ok(refused)])))
+    }
+
     fn unnumbered(&self, message: Order) -> v1::CoordinatorMessage {
         let leader_term = self.context.term;
         v1::CoordinatorMessage { message: Some(message), leader_term, ..Default::default() }
@@ -159,10 +168,12 @@ impl WorkerFacing {
 
     /// Registers a worker: continues its session, or begins one. Returns the messages for it, `Registered`
     /// first.
+    ///
+    /// **Errors**: why the cluster does not admit it.
     fn begin_session(
         &self,
         mut register: v1::Register,
-    ) -> (Session, impl Stream<Item = v1::CoordinatorMessage> + Send + use<>) {
+    ) -> Result<(Session, impl Stream<Item = v1::CoordinatorMessage> + Send + use<>), String> {
         let info = SessionInfo {
             worker: WorkerId(register.worker.clone()),
             data_address: register.data_address.clone(),
@@ -170,7 +181,7 @@ impl WorkerFacing {
             leader_term: self.context.term,
         };
         let (orders_taken, tasks) = (register.orders_taken, std::mem::take(&mut register.tasks));
-        let (link, orders_taken, running) = match self.context.cluster.attach(register, info) {
+        let (link, orders_taken, running) = match self.context.cluster.attach(register, info)? {
             AttachedSession::Resumed(link) => (link, orders_taken, RunningTasks::default()),
             AttachedSession::New(link, expecting) => (link, 0, by_job(expecting, tasks)),
         };
@@ -187,7 +198,7 @@ impl WorkerFacing {
             drains_workers: true,
             residency: weir_core::residency::announced(),
         }));
-        (Session { link, queue, replaced }, futures::stream::iter([registered]).chain(orders))
+        Ok((Session { link, queue, replaced }, futures::stream::iter([registered]).chain(orders)))
     }
 
     /// The report queue of a session. Its reports are forwarded until the worker is lost. `running` are the

@@ -16,6 +16,7 @@ use weir_proto::v1::{self, NamedJobPhase as Phase};
 use super::Site;
 use super::outlooks::{ForeignRun, of_replica, unfit};
 use super::relocation::{DIRECTORY, Relocation};
+use crate::feature_level;
 use crate::job::preflight::preflight;
 use crate::job::submit::{PreparedJob, examine, store_keys};
 use crate::meta::Origin;
@@ -65,6 +66,10 @@ impl Site {
         for Declaration { graph, document } in declarations.values_mut() {
             relocation.graph(graph, &self.context.registry)?;
             relocation.document(document);
+            let too_new = feature_level::problems(graph, &self.context);
+            if !too_new.is_empty() {
+                return Err(too_new.into());
+            }
         }
         answer.replaced = relocation.used.iter().cloned().collect();
         answer.changes = relocation.changes.iter().cloned().collect();

@@ -69,7 +69,6 @@ impl Site {
             }
             return None;
         };
-        context.cluster.set_older_site(bucket.has_older_site);
         context.named.begin_copying();
         let (progress, promotions, model_turn) = Default::default();
         let site = Site { context: context.clone(), bucket, progress, promotions, model_turn };

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use weir_checkpoint::{CheckpointError, CheckpointStore, StoreOptions};
 use weir_core::error::report;
 use weir_core::random::SplitMix64;
-use weir_core::{Clock, Problem};
+use weir_core::{Clock, FeatureLevel, Problem};
 
 pub(crate) use self::format::{Announcement, Claim, JobCopy, RevisionFile, StateCopy};
 use self::format::{CLAIMS, COPIES, RUNS, directory};
@@ -62,8 +62,8 @@ impl From<Vec<Problem>> for Trouble {
 pub(crate) struct Bucket {
     /// The name of this site.
     pub(crate) site: String,
-    /// Whether another site may run the release before. A standby only reads, so the bucket cannot tell.
-    pub(crate) has_older_site: bool,
+    /// The level of the oldest site, as configured. A standby only reads, so the bucket cannot tell.
+    pub(crate) oldest_site: FeatureLevel,
     pub(crate) store: Arc<dyn CheckpointStore>,
     /// The same with a short deadline, and with connections that no upload takes.
     quick: Arc<dyn CheckpointStore>,
@@ -92,12 +92,12 @@ impl Bucket {
             opened.map_err(|error| wrong(report(&error)))
         };
         let bucket = Bucket::new(&settings.site, open(BULK_TIMEOUT)?, open(QUICK_DEADLINE)?);
-        Ok(Some(Bucket { has_older_site: settings.has_older_site, ..bucket }))
+        Ok(Some(Bucket { oldest_site: settings.oldest_site, ..bucket }))
     }
 
     fn new(site: &str, store: Arc<dyn CheckpointStore>, quick: Arc<dyn CheckpointStore>) -> Bucket {
         let memory = Arc::new(Semaphore::new(inventory::IN_FLIGHT_BYTES_MAX as usize));
-        Bucket { site: site.to_owned(), has_older_site: true, store, quick, memory }
+        Bucket { site: site.to_owned(), oldest_site: FeatureLevel::OLDEST, store, quick, memory }
     }
 
     /// Tries all operations, among them the create-if-absent on which claims rest.

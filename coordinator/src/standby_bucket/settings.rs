@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use weir_checkpoint::StoreOptions;
 use weir_checkpoint::store::S3Environment;
+use weir_core::FeatureLevel;
 use weir_core::error::report;
 
 use crate::job_defaults::entries;
@@ -15,7 +16,7 @@ const SITE_BYTES_MAX: usize = 63;
 pub(super) struct Settings {
     pub(super) site: String,
     pub(super) url: String,
-    pub(super) has_older_site: bool,
+    pub(super) oldest_site: FeatureLevel,
     pub(super) options: StoreOptions,
 }
 
@@ -26,10 +27,11 @@ pub(super) fn read(mut environment: BTreeMap<String, String>) -> Result<Option<S
         return Ok(None);
     }
     let (site, url) = (keys.remove("site").unwrap_or_default(), keys.remove("dir").unwrap_or_default());
-    let has_older_site = match keys.remove("oldest-release").as_deref() {
-        None | Some("0.2") => true,
-        Some("0.3") => false,
-        Some(other) => return Err(format!("oldest-release is 0.2 or 0.3, not '{other}'")),
+    let oldest_site = match keys.remove("oldest-release") {
+        None => FeatureLevel::OLDEST,
+        Some(release) => FeatureLevel::of_version(&release).ok_or_else(|| {
+            format!("oldest-release is a release like {}, not '{release}'", FeatureLevel::CURRENT)
+        })?,
     };
     if let Some(key) = keys.keys().find(|key| !weir_core::buckets::is_store_key(key)) {
         return Err(format!(
@@ -54,7 +56,7 @@ pub(super) fn read(mut environment: BTreeMap<String, String>) -> Result<Option<S
     environment.retain(|name, _| own.is_empty() || !is_of_aws(name));
     let environment = S3Environment::of(environment.into_iter().chain(own));
     let options = StoreOptions::from_config(&keys).map_err(|error| report(&error))?;
-    Ok(Some(Settings { site, url, has_older_site, options: StoreOptions { environment, ..options } }))
+    Ok(Some(Settings { site, url, oldest_site, options: StoreOptions { environment, ..options } }))
 }
 
 #[cfg(test)]
@@ -77,13 +79,23 @@ mod tests {
     }
 
     #[test]
+    fn other_site_counts_as_older_unless_its_release_is_named() {
+        let is_upgraded = |entry: &str| {
+            let settings = of(&format!("site=a;dir=/copies{entry}"), &[]).unwrap().unwrap();
+            settings.oldest_site >= FeatureLevel::V0_4
+        };
+        let entries = ["", ";oldest-release=0.2", ";oldest-release=0.3", ";oldest-release=0.4"];
+        assert_eq!(entries.map(is_upgraded), [false, false, false, true]);
+    }
+
+    #[test]
     fn wrong_setting_is_named() {
         assert!(of(" ", &[]).unwrap().is_none());
         for (text, expected) in [
             ("dir=/copies", "site=NAME"),
             ("site=a b;dir=/copies", "site=NAME"),
             ("site=a;dir=copies", "absolute directory"),
-            ("site=a;dir=/copies;oldest-release=3", "0.2 or 0.3"),
+            ("site=a;dir=/copies;oldest-release=3", "a release like"),
             ("site=a;bucket=copies", "no key 'bucket'"),
             ("site=a;dir=/copies;s3.endpont=x", "s3.endpont"),
         ] {

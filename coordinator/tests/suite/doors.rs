@@ -14,7 +14,6 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use weir_coordinator::{Coordinator, CoordinatorConfig};
-use weir_graph::config::REWIND_WATERMARK;
 use weir_operator_api::{Registry, SystemClock};
 use weir_proto::v1;
 use weir_proto::v1::coordinator_message::Message as Order;
@@ -93,23 +92,6 @@ async fn worker_of_another_version_is_refused() {
         assert!(worker.next().await.is_none(), "the stream ends");
     }
     served.until_workers(0).await;
-    served.ended().await;
-}
-
-#[tokio::test]
-async fn job_with_a_new_setting_is_refused_beside_a_worker_of_the_release_before() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start(dir.path()).await;
-    let graph = job_with(2, 1, &[(REWIND_WATERMARK, "true")]);
-    served.submit(graph.clone()).await;
-    // It has too few slots for these jobs, so they only wait.
-    let older = v1::Register { version: "0.2.0".to_owned(), ..register("a", 1) };
-    let _worker = FakeWorker::connect(&served, older).await;
-    served.until_workers(1).await;
-    let found = problems(&mut served, graph).await;
-    assert_eq!(found[0].field, REWIND_WATERMARK);
-    assert!(found[0].reason.contains("worker a does not know in version 0.2.0"), "{found:?}");
-    served.submit(job(2, 1)).await;
     served.ended().await;
 }
 

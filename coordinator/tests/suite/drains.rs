@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::support::*;
 use tonic::Code;
-use weir_graph::config::REWIND_WATERMARK;
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState, WorkerState};
 use weir_testkit::clock::FakeClock;
@@ -176,83 +175,45 @@ async fn worker_that_was_asked_to_end_may_when_its_jobs_have_moved() {
     served.kill();
 }
 
-async fn older_worker(served: &mut Served) -> FakeWorker {
-    let older = v1::Register { version: "0.2.0".to_owned(), ..register("old", 1) };
-    let mut worker = FakeWorker::connect(served, older).await;
-    assert!(matches!(worker.next().await, Some(v1::coordinator_message::Message::Registered(_))));
-    served.until_workers(2).await;
-    worker
-}
-
+/// Without these flags a worker of 0.3 would write slower formats, and split no large key.
 #[tokio::test]
-async fn job_moves_to_an_older_worker_with_a_warning() {
+async fn orders_allow_all_that_a_worker_of_0_3_asks_about() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut served = Served::start_mortal(dir.path()).await;
-    let (id, mut a, deploy) = on_a(&mut served).await;
-    let mut old = older_worker(&mut served).await;
-    served.client.cordon_workers(drain(&["a"], false)).await.expect("there is room");
+    let (_, mut a, deploy) = on_a(&mut served).await;
+    assert!(deploy.checkpoints.expect("it has a store").may_split_keys);
+    served.client.cordon_workers(drain(&["a"], true)).await.expect("it is forced");
     let trigger = soon(&served, a.trigger()).await;
-    assert!(trigger.may_be_native);
-    assert!(!trigger.may_hold_changes, "the older worker would lose those rows");
-    assert_eq!((trigger.may_be_packed, trigger.inline_bytes_max), (false, 0), "it reads no format 6");
-    a.acknowledge(&deploy, trigger.checkpoint_id).await;
-    ends_after(trigger.checkpoint_id, &mut a, &deploy).await;
-    let may_split = |deploy: v1::Deploy| deploy.checkpoints.expect("it has a store").may_split_keys;
-    assert_eq!([deploy, old.run_alone().await].map(may_split), [true, true]);
-    let told = served.details(&id).await.timeline.expect("a timeline").events;
-    assert!(told.iter().any(|it| it.kind == "warning" && it.text.contains("worker old")), "{told:#?}");
+    assert!(trigger.may_be_native && trigger.may_be_packed && trigger.may_hold_changes);
     served.kill();
 }
 
 #[tokio::test]
-async fn state_of_a_sink_is_divided_also_for_an_older_worker() {
-    for version in [weir_proto::VERSION, "0.2.0"] {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut served = Served::start_mortal(dir.path()).await;
-        let mut a = FakeWorker::attach(&served, "a", 3).await;
-        let id = served.submit(job(3, 3)).await;
-        let deploy = a.run_alone().await;
-        served.until_state(&id, JobState::Running, nothing).await;
-        served.client.cordon_workers(drain(&["a"], true)).await.expect("it is forced");
-        let checkpoint = soon(&served, a.trigger()).await.checkpoint_id;
-        for task in &deploy.tasks {
-            let mut state = kept(&deploy, task, checkpoint, &["part"]);
-            state.operators[1].state.sink_states.push("saved".into());
-            let state = state.encode().expect("it keeps the rules").to_vec();
-            let answer = v1::CheckpointAcknowledged { state, ..acknowledgement(&deploy, task, checkpoint) };
-            a.send(Report::CheckpointAcknowledged(answer)).await;
-        }
-        ends_after(checkpoint, &mut a, &deploy).await;
-        // The state is assigned before anybody knows this worker.
-        served.until(&id, |details| !details.waiting_for.is_empty(), nothing).await;
-        let late = v1::Register { version: version.to_owned(), ..register("b", 3) };
-        let mut b = FakeWorker::connect(&served, late).await;
-        b.next().await.expect("it is registered");
-        let counts = b.deploy().await.restores.into_iter().map(|restore| {
-            let state = weir_checkpoint::TaskState::decode(&restore.state, "order").expect("it is valid");
-            state.operators.iter().flat_map(|of| &of.state.sink_states).count()
-        });
-        assert_eq!(Vec::from_iter(counts), [1; 3]);
-        served.kill();
-    }
-}
-
-#[tokio::test]
-async fn job_with_a_new_setting_waits_for_a_worker_that_knows_it() {
+async fn state_of_a_sink_is_divided_before_its_next_worker_is_known() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut served = Served::start_mortal(dir.path()).await;
-    let mut a = FakeWorker::attach(&served, "a", 1).await;
-    let id = served.submit(job_with(1, 1, &[(REWIND_WATERMARK, "true")])).await;
+    let mut a = FakeWorker::attach(&served, "a", 3).await;
+    let id = served.submit(job(3, 3)).await;
     let deploy = a.run_alone().await;
     served.until_state(&id, JobState::Running, nothing).await;
     served.client.cordon_workers(drain(&["a"], true)).await.expect("it is forced");
-    let checkpoint_id = soon(&served, a.trigger()).await.checkpoint_id;
-    let _old = older_worker(&mut served).await;
-    a.acknowledge(&deploy, checkpoint_id).await;
-    ends_after(checkpoint_id, &mut a, &deploy).await;
-    served.until(&id, |details| details.waiting_for.contains("lack settings of the job"), nothing).await;
-    let mut b = FakeWorker::attach(&served, "b", 1).await;
-    assert_eq!(positions(&b.run_alone().await), [(0, Some(checkpoint_id as i64))]);
+    let checkpoint = soon(&served, a.trigger()).await.checkpoint_id;
+    for task in &deploy.tasks {
+        let mut state = kept(&deploy, task, checkpoint, &["part"]);
+        state.operators[1].state.sink_states.push("saved".into());
+        let state = state.encode().expect("it keeps the rules").to_vec();
+        let answer = v1::CheckpointAcknowledged { state, ..acknowledgement(&deploy, task, checkpoint) };
+        a.send(Report::CheckpointAcknowledged(answer)).await;
+    }
+    ends_after(checkpoint, &mut a, &deploy).await;
+    // The state is assigned before anybody knows this worker.
+    served.until(&id, |details| !details.waiting_for.is_empty(), nothing).await;
+    let mut b = FakeWorker::attach(&served, "b", 3).await;
+    let counts = b.deploy().await.restores.into_iter().map(|restore| {
+        let state = weir_checkpoint::TaskState::decode(&restore.state, "order").expect("it is valid");
+        state.operators.iter().flat_map(|of| &of.state.sink_states).count()
+    });
+    assert_eq!(Vec::from_iter(counts), [1; 3]);
     served.kill();
 }
 

@@ -9,6 +9,7 @@ mod drains;
 mod error_budget;
 mod events;
 mod fast_sinks;
+mod feature_level;
 mod jobs;
 mod killers;
 mod promises;

@@ -434,11 +434,6 @@ impl Manifest {
         of_sections.chain(self.indexes().iter().map(|index| &index.object))
     }
 
-    /// Whether it has inline objects or regrouped references, which only version 6 can hold.
-    pub fn needs_packing(&self) -> bool {
-        self.sections().any(SectionRef::needs_packing)
-    }
-
     /// Size of the state that it refers to, in bytes.
     pub fn state_bytes(&self) -> u64 {
         let mut seen = SeenSections::default();
@@ -509,9 +504,9 @@ impl Manifest {
     }
 }
 
-/// The oldest version that holds these states. So processes of two releases can work together, and an upgrade
-/// can be rolled back, unless a job needs what is new.
-pub(crate) fn version_for<'a>(subtasks: impl Iterator<Item = &'a SubtaskState>) -> u32 {
+/// The oldest version that holds these states. Savepoints have it, since they are the way back to an
+/// earlier release.
+fn version_for<'a>(subtasks: impl Iterator<Item = &'a SubtaskState>) -> u32 {
     let mut section_count = 0;
     let needed = |subtask: &SubtaskState| {
         section_count += subtask.sections().count();

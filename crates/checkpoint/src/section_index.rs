@@ -14,8 +14,6 @@ use crate::manifest::{Manifest, ObjectRef, SectionRef};
 use crate::state_object::{self, SectionHeader};
 use crate::{CheckpointError, CheckpointStore, Result, StateObjectWriter, packed};
 
-/// A manifest with fewer sections, none of them inline, stays in a version that older releases read.
-const PACKED_SECTIONS_MIN: usize = 100;
 /// The manifest lists fewer sections itself, in at most about 400 kB.
 const INDEX_SECTIONS_MIN: usize = 1 << 14;
 /// Keeps an index at about 3 MB, far below the size of other objects.
@@ -117,15 +115,12 @@ impl<'a> IndexedSections<'a> {
 }
 
 impl Manifest {
-    /// Chooses version 6 for a checkpoint if that pays, with indexes for most of its sections. `new_path`
+    /// Chooses version 6 for a checkpoint, with indexes for most of its sections. `new_path`
     /// names a new state object.
     ///
     /// `base` must be the newest completed checkpoint, which stays until this one completes. If the same
     /// attempt wrote it, those of its indexes are kept of which at least half is still needed.
     pub fn pack(&mut self, base: Option<&Manifest>, mut new_path: impl FnMut() -> String) {
-        if !self.needs_packing() && self.sections().count() < PACKED_SECTIONS_MIN {
-            return;
-        }
         let writer_of = |manifest: &Manifest| (manifest.job, manifest.incarnation, manifest.attempt);
         let earlier = base.filter(|base| writer_of(base) == writer_of(self)).map(Manifest::indexes);
         let earlier = earlier.unwrap_or_default();

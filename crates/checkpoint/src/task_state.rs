@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use weir_core::OperatorUid;
 
-use crate::manifest::{SubtaskState, check_subtask, from_json, seal, version_for};
+use crate::manifest::{SubtaskState, check_subtask, from_json, seal};
 use crate::packed::{self, Packable, PackedBody};
 use crate::{CheckpointError, Result, envelope, json};
 
@@ -46,23 +46,12 @@ impl Packable for TaskState {
 }
 
 impl TaskState {
-    /// The bytes to send, in the oldest version that holds the state.
+    /// The bytes to send.
     ///
     /// **Errors**: `Malformed` when a rule of the format is broken.
     pub fn encode(&self) -> Result<Bytes> {
-        self.encode_for(false)
-    }
-
-    /// The same, but in version 6 if the receiver reads that. A section then takes a twentieth of the bytes.
-    ///
-    /// **Errors**: as [`TaskState::encode`].
-    pub fn encode_for(&self, reads_packed: bool) -> Result<Bytes> {
         self.validate("task state")?;
-        let version = match reads_packed {
-            true => packed::SINCE_VERSION,
-            false => version_for(self.operators.iter().map(|operator| &operator.state)),
-        };
-        seal(MAGIC, version, self, &[], "task state")
+        seal(MAGIC, packed::SINCE_VERSION, self, &[], "task state")
     }
 
     /// Decodes what [`TaskState::encode`] returned; `place` is for messages.

@@ -230,7 +230,7 @@ fn section_that_two_subtasks_name_needs_version_6_and_counts_once() {
     }
     assert_eq!(shared.state_bytes(), manifest().state_bytes() + written.length);
     let encoded = shared.encode().expect("it keeps the rules");
-    assert!(shared.needs_packing() && encoded.starts_with(b"weir-manifest 6 "));
+    assert!(encoded.starts_with(b"weir-manifest 6 "));
     assert_eq!(Manifest::decode(&encoded, "x").expect("it is whole").operators, shared.operators);
 }
 
@@ -251,20 +251,23 @@ fn packed_lists_that_are_cut_are_refused_and_changed_ones_never_panic() {
 }
 
 #[test]
-fn manifest_with_few_sections_stays_readable_for_older_releases() {
-    let mut manifest = with_files();
-    manifest.pack(None, || unreachable!("it needs no index"));
-    assert_eq!(manifest, with_files());
+fn manifest_without_sections_is_packed_too() {
+    let mut empty = Manifest { operators: Vec::new(), ..manifest() };
+    empty.pack(None, || unreachable!("it needs no index"));
+    let bytes = empty.encode().expect("it keeps the rules");
+    assert!(bytes.starts_with(b"weir-manifest 6 "));
+    assert_eq!(Manifest::decode(&bytes, "x").expect("it is whole"), empty);
 }
 
+/// The metadata of a job keeps the states of its finished tasks.
 #[test]
-fn task_state_has_version_5_only_with_a_file_table() {
-    for (name, version) in [("files", 3), ("rows~files", 5), ("rows~layers", 5)] {
-        let mut state = manifest().operators.remove(1).subtasks.remove(0);
-        state.tables[0].name = name.to_owned();
-        let state = TaskState { operators: vec![OperatorTaskState { uid: "count".into(), state }] };
-        let bytes = state.encode().expect("it keeps the rules");
-        assert!(bytes.starts_with(format!("weir-task-state {version} ").as_bytes()), "{name}");
+fn task_state_of_an_earlier_release_is_read() {
+    let state = manifest().operators.remove(1).subtasks.remove(0);
+    let state = TaskState { operators: vec![OperatorTaskState { uid: "count".into(), state }] };
+    let body = serde_json::to_vec(&state).expect("it is plain data");
+    for version in 3..=5 {
+        let bytes = envelope::seal("weir-task-state", version, &body);
+        assert_eq!(TaskState::decode(&bytes, "task").expect("it is whole"), state);
     }
 }
 

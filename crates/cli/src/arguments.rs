@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use weir_core::FeatureLevel;
 use weir_core::settings::parse_duration;
 use weir_graph::limits::PARALLELISM_MAX;
 
@@ -241,7 +242,6 @@ pub struct RestoreOptions {
 
 /// Arguments of `weir cancel`.
 #[derive(Args, Debug)]
-#[command(arg(crate::named::cancel_flag()))]
 pub struct CancelOptions {
     /// Which job.
     #[command(flatten)]
@@ -250,6 +250,9 @@ pub struct CancelOptions {
     /// given up.
     #[arg(long)]
     pub abandon_output: bool,
+    /// Cancel only the rebuild, rewind or reread of a named job, which goes on as it was.
+    #[arg(long, conflicts_with = "abandon_output")]
+    pub rebuild: bool,
 }
 
 /// Arguments of `weir info`, `weir checkpoint` and `weir publish`.
@@ -465,6 +468,10 @@ pub struct CoordinatorOptions {
     /// while.
     #[arg(long)]
     pub keep_sick_workers: bool,
+    /// Keep the cluster's feature level at this release, like 0.3, so that an upgrade can still be rolled
+    /// back. Give the same to all coordinators. It lowers no level that has risen.
+    #[arg(long, value_name = "RELEASE", value_parser = feature_level)]
+    pub max_feature_level: Option<FeatureLevel>,
     /// File with a token of the role admin, of at least 32 characters: to begin with, or when all others are
     /// lost. Give the same to all coordinators.
     #[arg(long, value_name = "FILE")]
@@ -497,7 +504,6 @@ pub struct Worker {
 
 /// Arguments of `weir worker` without a command.
 #[derive(Args, Debug)]
-#[command(arg(crate::servers::memory_limit_option()))]
 pub struct WorkerOptions {
     /// The coordinator's address; of several coordinators all, separated by commas.
     #[arg(short = 'm', long, value_name = "HOST:PORT", default_value = COORDINATOR_DEFAULT)]
@@ -532,6 +538,16 @@ pub struct WorkerOptions {
     /// Run functions in Python. Whoever may submit a job can then run any program on this machine.
     #[arg(long)]
     pub allow_python: bool,
+    /// The size at which the worker would be killed. A job whose state cannot go to disk fails before that.
+    /// Default: the memory of the machine, or of its container.
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    pub memory_limit: Option<u64>,
+}
+
+fn feature_level(text: &str) -> Result<FeatureLevel, String> {
+    let (oldest, current) = (FeatureLevel::OLDEST, FeatureLevel::CURRENT);
+    let level = FeatureLevel::of_version(text).filter(|level| (oldest..=current).contains(level));
+    level.ok_or_else(|| format!("expected {oldest} or {current}"))
 }
 
 /// Parses one of `--peers`.

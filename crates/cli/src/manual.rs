@@ -30,6 +30,8 @@ pub fn pages(directory: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod block_tests;
 #[cfg(test)]
+mod feature_level_tests;
+#[cfg(test)]
 mod reference_tests;
 
 #[cfg(test)]

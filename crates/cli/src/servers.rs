@@ -7,21 +7,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use clap::{Arg, ArgMatches};
 use weir_coordinator::{AtShutdown, CoordinatorConfig, MetricsRender, Replication};
 use weir_core::Clock;
 use weir_operator_api::SystemClock;
 use weir_worker::WorkerConfig;
 
-use crate::arguments::{self, CoordinatorOptions, LocalOptions, WorkerOptions};
+use crate::arguments::{CoordinatorOptions, LocalOptions, WorkerOptions};
 use crate::embedded::{self, ClusterOptions};
 use crate::output::line;
 use crate::service_manager;
 use crate::signals;
 use crate::worker_dir::TemporaryWorkerDir;
 use crate::{client, network, tokens};
-
-const MEMORY_LIMIT: &str = "memory-limit";
 
 /// The sources and sinks that a job may name.
 pub fn connectors() -> weir_operator_api::Registry {
@@ -59,6 +56,7 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
         config.publish_lease = publish_lease;
     }
     config.cordons_sick_workers = !options.keep_sick_workers;
+    config.max_feature_level = options.max_feature_level.unwrap_or(config.max_feature_level);
     let engine = engine(options.allow_python);
     let mut bound = engine.coordinator(config, Arc::new(SystemClock::default())).await?;
     let gateway = options.hosts.gateway(Arc::new(bound.door()), &networks);
@@ -71,26 +69,8 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An option of `weir worker`, whose released struct of options can get no field for it.
-pub(crate) fn memory_limit_option() -> Arg {
-    Arg::new(MEMORY_LIMIT).long(MEMORY_LIMIT).value_name("SIZE").value_parser(arguments::memory).help(
-        "The size at which the worker would be killed. A job whose state cannot go to disk fails before \
-         that. Default: the memory of the machine, or of its container",
-    )
-}
-
-/// The value of [`memory_limit_option`] in a command line with `weir worker`.
-pub(crate) fn memory_limit(matches: &ArgMatches) -> Option<u64> {
-    matches.subcommand()?.1.get_one(MEMORY_LIMIT).copied()
-}
-
 /// `weir worker`.
 pub async fn worker(options: WorkerOptions) -> anyhow::Result<()> {
-    worker_within(options, None).await
-}
-
-/// `weir worker`, with the value of `--memory-limit`.
-pub(crate) async fn worker_within(options: WorkerOptions, memory_limit: Option<u64>) -> anyhow::Result<()> {
     let shutdown = signals::shutdown()?;
     let temporary = match &options.data_dir {
         Some(_) => None,
@@ -109,7 +89,7 @@ pub(crate) async fn worker_within(options: WorkerOptions, memory_limit: Option<u
     (config.network, config.http_network) = (networks.cluster, networks.http);
     weir::trim::start(options.memory).context("watch the memory of the process")?;
     config.memory_bytes = options.memory.unwrap_or(config.memory_bytes);
-    config.memory_limit_bytes = memory_limit.or(config.memory_limit_bytes);
+    config.memory_limit_bytes = options.memory_limit.or(config.memory_limit_bytes);
     config.drain_timeout = options.drain_timeout;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     service_manager::waits(&format!("waits for a coordinator at {}", options.coordinator));

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
-use tonic::{Code, Status};
 use weir_core::Clock;
 use weir_core::settings::parse_duration;
 use weir_operator_api::SystemClock;
 use weir_proto::v1::{self, ClusterDetails, WorkerDetails, WorkerState};
 
 use crate::arguments::Target;
-use crate::client::{self, Client};
+use crate::client::{self, Client, refused};
 use crate::output::{line, wall_ms};
 use crate::table::{Align, Table};
 
@@ -95,13 +94,6 @@ pub async fn run(command: WorkerCommand) -> anyhow::Result<()> {
         WorkerCommand::Drain(options) => drain(options).await?,
     }
     Ok(())
-}
-
-fn refused(status: &Status) -> anyhow::Error {
-    match status.code() {
-        Code::Unimplemented => anyhow!("the coordinator has an older version, which cannot do this"),
-        _ => client::refused(status),
-    }
 }
 
 async fn cluster(client: &mut Client) -> anyhow::Result<ClusterDetails> {
@@ -228,11 +220,7 @@ fn list(cluster: &ClusterDetails) -> String {
     ]);
     let absent = cluster.absent_workers.iter().map(|worker| (worker, true));
     for (worker, is_absent) in cluster.workers.iter().map(|worker| (worker, false)).chain(absent) {
-        // A coordinator of the first version does not tell.
-        let state = match worker.state() {
-            WorkerState::Unspecified => "?".to_owned(),
-            state => state.as_str_name().trim_start_matches("WORKER_STATE_").to_ascii_lowercase(),
-        };
+        let state = worker.state().as_str_name().trim_start_matches("WORKER_STATE_").to_ascii_lowercase();
         let jobs: Vec<&str> = worker.job_ids.iter().map(|job| &job[..job.len().min(JOB_DIGITS)]).collect();
         let dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
         table.row(vec![
@@ -247,11 +235,21 @@ fn list(cluster: &ClusterDetails) -> String {
         ]);
     }
     format!(
-        "{}\n{} slots, {} free for jobs",
+        "{}\n{} slots, {} free for jobs{}",
         table.text().trim_end(),
         cluster.slots_total,
-        cluster.slots_available
+        cluster.slots_available,
+        feature_level_line(cluster)
     )
+}
+
+/// With its line break before it. A leader of 0.3 tells no level.
+fn feature_level_line(cluster: &ClusterDetails) -> String {
+    match (cluster.feature_level.as_str(), cluster.feature_level_reason.as_str()) {
+        ("", _) => String::new(),
+        (level, "") => format!("\nFeature level {level}"),
+        (level, reason) => format!("\nFeature level {level} ({reason})"),
+    }
 }
 
 fn why(worker: &WorkerDetails) -> String {
@@ -303,6 +301,8 @@ mod tests {
             }],
             slots_total: 6,
             slots_available: 1,
+            feature_level: "0.3".to_owned(),
+            feature_level_reason: "coordinator 2 has version 0.3.0: upgrade it".to_owned(),
             ..ClusterDetails::default()
         }
     }
@@ -315,7 +315,8 @@ mod tests {
             worker-cd2  draining            2     1  0.1.0    127.0.0.1:7001  01234567  cannot be emptied: job 0123 needs 4 slots, and elsewhere 2 can be had
             worker-ab3  cordoned            2     1  0.1.0    127.0.0.1:7001  -         lost 3 times within 10 minutes; until 2026-01-01 00:00:00 UTC
             worker-ef4  cordoned, gone      0     0  -        -               -         disk is replaced
-            6 slots, 1 free for jobs"#]].assert_eq(&list(&cluster()));
+            6 slots, 1 free for jobs
+            Feature level 0.3 (coordinator 2 has version 0.3.0: upgrade it)"#]].assert_eq(&list(&cluster()));
     }
 
     #[test]

@@ -23,13 +23,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 ///
 /// **Errors**: why it cannot be had, for the statements that need it.
 pub async fn read(mut client: Client) -> Result<v1::Catalog, String> {
-    match client.get_catalog(v1::GetCatalogRequest {}).await {
-        Ok(catalog) => Ok(catalog.into_inner()),
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err("the leading coordinator is too old to keep one: upgrade it".to_owned())
-        }
-        Err(status) => Err(net::reason(&status)),
-    }
+    let answer = client.get_catalog(v1::GetCatalogRequest {}).await;
+    answer.map(tonic::Response::into_inner).map_err(|status| net::reason(&status))
 }
 
 /// Has the leader ask a catalog that another system keeps. `sign` makes the request of a message.
@@ -43,9 +38,6 @@ pub async fn ask_outside(
     let is_change = request.verb.is_change();
     match client.ask_catalog(sign(request.into())).await {
         Ok(answer) => CatalogAnswer::try_from(answer.into_inner()).map_err(|error| error.to_string()),
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err("the leading coordinator is too old for this type: upgrade it".to_owned())
-        }
         Err(status) if is_change && is_unanswered(status.code()) => {
             Err(format!("no coordinator answered, and the change may be made ({})", net::reason(&status)))
         }

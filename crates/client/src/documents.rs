@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tonic::Code;
 use weir_core::Clock;
 use weir_operator_api::SystemClock;
 use weir_proto::v1;
@@ -44,9 +43,7 @@ pub async fn attach_by<F: Future<Output = anyhow::Result<Authorized>>>(
             let mut client = InspectServiceClient::new(connect().await?);
             match client.attach_document(signed(request.clone())).await {
                 Err(status) if is_unanswered(status.code()) => clock.sleep(RECONNECT_PAUSE).await,
-                // An older leader keeps no texts.
-                Err(status) if status.code() != Code::Unimplemented => return Err(refused(&status)),
-                _ => return Ok(()),
+                answer => return answer.map(drop).map_err(|status| refused(&status)),
             }
         }
     };

@@ -11,7 +11,6 @@ use weir_operator_api::SystemClock;
 use weir_proto::v1;
 use weir_proto::v1::named_job_service_client::NamedJobServiceClient;
 
-use self::rebuild::{TOO_OLD, send_apply, send_rollback};
 use crate::connection::{ANSWER_BYTES_MAX, Authorized, leader_channel, refused, signed};
 use crate::submission::{LEADER_TIMEOUT, RECONNECT_PAUSE, is_unanswered, new_key};
 
@@ -33,14 +32,9 @@ async fn connect(address: &str) -> anyhow::Result<Client> {
 
 fn in_words(status: Status) -> anyhow::Error {
     match status.code() {
-        Code::Unimplemented => anyhow::anyhow!("the coordinator is too old for named jobs: upgrade it"),
         code if is_unanswered(code) => refused(&status).context("no leader answers; an order may still hold"),
         _ => refused(&status),
     }
-}
-
-fn rebuild_in_words(status: Status) -> anyhow::Error {
-    if status.code() == Code::Unimplemented { anyhow::anyhow!(TOO_OLD) } else { in_words(status) }
 }
 
 fn named(name: &str) -> v1::NamedJobRequest {
@@ -78,7 +72,7 @@ impl NamedJobs {
         if request.key.is_empty() {
             request.key = new_key();
         }
-        self.send(request, send_apply).await.map_err(in_words)
+        self.send(request, |mut to, it| async move { to.apply_job(it).await }).await.map_err(in_words)
     }
 
     /// Applies an earlier revision: to the newest state, unless the request rewinds or rebuilds.
@@ -89,19 +83,19 @@ impl NamedJobs {
         if request.key.is_empty() {
             request.key = new_key();
         }
-        self.send(request, send_rollback).await.map_err(in_words)
+        self.send(request, |mut to, it| async move { to.rollback_job(it).await }).await.map_err(in_words)
     }
 
     /// Has one source table read again. A refusal is an answer, and no error.
     pub async fn reread(&mut self, request: v1::RereadTableRequest) -> anyhow::Result<v1::ApplyJobResponse> {
         let answer = self.send(request, |mut to, it| async move { to.reread_table(it).await }).await;
-        answer.map_err(rebuild_in_words)
+        answer.map_err(in_words)
     }
 
     /// Gives up a rebuild, rewind or reread, so that the job goes on as it was.
     pub async fn cancel_rebuild(&mut self, name: &str) -> anyhow::Result<v1::NamedJob> {
         let answer = self.send(named(name), |mut to, it| async move { to.cancel_rebuild(it).await }).await;
-        answer.map_err(rebuild_in_words)
+        answer.map_err(in_words)
     }
 
     /// Orders a job to stop, and to keep its state.
@@ -122,18 +116,16 @@ impl NamedJobs {
     /// A job with its revisions; `None` if there is none.
     pub async fn get(&mut self, name: &str) -> anyhow::Result<Option<v1::NamedJob>> {
         match self.send(named(name), |mut to, it| async move { to.get_named_job(it).await }).await {
-            Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => Ok(None),
+            Err(status) if status.code() == Code::NotFound => Ok(None),
             answer => answer.map(Some).map_err(in_words),
         }
     }
 
-    /// All jobs by name, deleted ones too. An older coordinator has none.
+    /// All jobs by name, deleted ones too.
     pub async fn list(&mut self) -> anyhow::Result<Vec<v1::NamedJob>> {
         let request = v1::ListNamedJobsRequest {};
-        match self.send(request, |mut to, it| async move { to.list_named_jobs(it).await }).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-            answer => answer.map(|answer| answer.jobs).map_err(in_words),
-        }
+        let answer = self.send(request, |mut to, it| async move { to.list_named_jobs(it).await }).await;
+        answer.map(|answer| answer.jobs).map_err(in_words)
     }
 
     /// The text of a revision; with 0, of the one that is to run.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weir_core::{Settings, Value};
+use weir_core::{FeatureLevel, Settings, Value};
 
 /// Lists of settings. Connectors share some lists between their source, sink and lookup table.
 pub type Groups = &'static [&'static [Setting]];
@@ -58,6 +58,8 @@ pub struct Setting {
     pub is_path: bool,
     /// What it does, in Markdown.
     pub help: &'static str,
+    /// The feature level that a cluster needs for a job with it.
+    pub since: FeatureLevel,
     pub(crate) embed: Option<EmbedFiles>,
 }
 
@@ -73,6 +75,7 @@ pub const fn setting(name: &'static str, takes: Takes, help: &'static str) -> Se
         is_secret: false,
         is_path: false,
         help,
+        since: FeatureLevel::OLDEST,
         embed: None,
     }
 }
@@ -120,6 +123,11 @@ impl Setting {
     /// Marks it as naming files.
     pub const fn path(self) -> Setting {
         Setting { is_path: true, ..self }
+    }
+
+    /// Marks it as new in a release. A cluster below that level refuses a job that has it.
+    pub const fn since(self, since: FeatureLevel) -> Setting {
+        Setting { since, ..self }
     }
 
     /// Marks a format's setting as naming files that go with the job. `embed` is called before a job is

@@ -164,7 +164,6 @@ fn found<T>(answer: Result<T, Status>) -> Result<Option<T>, Status> {
 fn unanswered(error: &Status) -> Verdict {
     match error.code() {
         Code::Unauthenticated | Code::PermissionDenied => Verdict::unknown("Unauthorized", &reason(error)),
-        Code::Unimplemented => Verdict::unknown("Unreachable", "the coordinators are too old for named jobs"),
         _ => Verdict::unknown("Unreachable", &reason(error)),
     }
 }

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use crate::value::Value;
 
+/// How the reason begins for a field that nothing reads.
+const UNKNOWN_FIELD: &str = "unknown field";
+
 /// Something wrong with what a user submitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
@@ -21,6 +24,13 @@ pub struct Problem {
     pub reason: String,
     /// A similar name that exists.
     pub nearest: Option<String>,
+}
+
+impl Problem {
+    /// Whether [`Settings::finish`] has found that nothing reads the field.
+    pub fn is_unknown_field(&self) -> bool {
+        self.reason.starts_with(UNKNOWN_FIELD)
+    }
 }
 
 impl fmt::Display for Problem {
@@ -295,9 +305,35 @@ impl<'a> Settings<'a> {
         for field in self.fields.keys().filter(|field| !known.contains(*field)) {
             let near = nearest(field, known.iter().map(String::as_str));
             let list = known.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-            self.problem_near(field, format!("unknown field; known here: {list}"), near);
+            self.problem_near(field, format!("{UNKNOWN_FIELD}; known here: {list}"), near);
         }
         self.problems.into_inner()
+    }
+}
+
+/// Removes the settings that nothing has read, given the problems of reading them.
+///
+/// **Errors**: the first other problem.
+pub fn remove_unknown_fields(
+    settings: &mut BTreeMap<String, Value>,
+    problems: Vec<Problem>,
+) -> Result<(), Problem> {
+    for problem in problems {
+        if !problem.is_unknown_field() {
+            return Err(problem);
+        }
+        remove_path(settings, &problem.field);
+    }
+    Ok(())
+}
+
+/// Removes the setting that a problem names, like `key_format.not_null`.
+fn remove_path(settings: &mut BTreeMap<String, Value>, path: &str) {
+    if settings.remove(path).is_none()
+        && let Some((outer, rest)) = path.split_once('.')
+        && let Some(Value::Map(inner)) = settings.get_mut(outer)
+    {
+        remove_path(inner, rest);
     }
 }
 
@@ -398,5 +434,15 @@ mod tests {
         for bad in ["", "10", "s", "-1 s", "1.5 s", "10 parsecs", "99999999999999999999 s", "200000 d"] {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn unknown_field_is_told_from_a_wrong_value() {
+        let fields = BTreeMap::from(["size", "sise"].map(|name| (name.to_owned(), Value::from("long"))));
+        let settings = Settings::new("w", &fields);
+        settings.duration("size");
+        let problems = settings.finish();
+        let found = problems.iter().map(|problem| (problem.field.as_str(), problem.is_unknown_field()));
+        assert_eq!(Vec::from_iter(found), [("size", false), ("sise", true)]);
     }
 }

@@ -98,23 +98,14 @@ fn also(why: anyhow::Error, cleaned: anyhow::Result<()>) -> anyhow::Error {
 }
 
 fn prepare<'a>(own: Own<'_>, plan: &'a Plan<'a>) -> anyhow::Result<Runs<'a>> {
-    let Own { job, registry, catalog, mut options, has_results_at_end, nodes, interrupt } = own;
+    let Own { job, registry, catalog, options, has_results_at_end, nodes, interrupt } = own;
     let waiter = Waiter { runtime: Handle::current(), interrupt };
-    // A release without this command lacks the operators that pace and capture.
-    options.is_old_release = plan.old_program.is_some_and(|old| {
-        let help = std::process::Command::new(old).args(["chaos", "--help"]).output();
-        !help.is_ok_and(|help| help.status.success())
-    });
-    options.is_upgrade = plan.old_program.is_some();
     let is_paced = options.is_paced();
-    // A job that is to run as written is never paced, and no verdict on its flow is expected.
-    let is_old_release = options.is_old_release && !options.is_as_written;
     say(&format!("Reading the input of '{}'. The seed is {}.", job.name, plan.seed));
     let rehearsal = waiter.wait(Rehearsal::prepare(&job, registry, catalog, options))?;
     findings::treatments(&rehearsal).iter().for_each(|line| say(&format!("  {line}")));
     let shape = Shape {
         is_paced,
-        is_old_release,
         has_results_at_end,
         upgraded_nodes: plan.old_program.map_or(0, |_| plan.scenario.coordinators + plan.scenario.workers),
         parallelisms: parallelisms(&job, plan.scenario, catalog),

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 use weir_client::connection::{ANSWER_BYTES_MAX, Authorized, Client, Identity, lazy_channel};
-use weir_client::submission::adapt_to_leader;
 use weir_operator_api::SystemClock;
 use weir_proto::net::{Connection, Listener, Network};
 use weir_proto::v1::access_service_client::AccessServiceClient;
@@ -193,15 +192,9 @@ impl Cluster {
     pub(crate) async fn submit(
         &self,
         key: String,
-        mut submission: v1::SubmitJobRequest,
+        submission: v1::SubmitJobRequest,
     ) -> Result<v1::SubmitJobResponse> {
-        let mut client = self.jobs()?;
-        loop {
-            let request = v1::SubmitJobOnceRequest { key: key.clone(), submission: Some(submission.clone()) };
-            let mut answer = client.submit_job_once(request).await?.into_inner();
-            if !adapt_to_leader(&mut client, &mut submission, &mut answer.problems).await {
-                return Ok(answer);
-            }
-        }
+        let request = v1::SubmitJobOnceRequest { key, submission: Some(submission) };
+        Ok(self.jobs()?.submit_job_once(request).await?.into_inner())
     }
 }

@@ -13,6 +13,7 @@ pub mod config;
 pub mod correction;
 pub mod descriptor;
 pub mod document;
+pub mod feature_level;
 pub mod geofence;
 pub mod join;
 pub mod join_schema;
@@ -41,7 +42,6 @@ pub use weir_connector_spec::time_zone;
 #[doc(hidden)]
 pub use weir_connector_spec::written_secret;
 pub mod topology;
-mod unknown_field;
 pub mod updating;
 pub mod window;
 pub mod window_schema;
@@ -54,6 +54,4 @@ pub use plan::{Edge, JobPlan, OutputTag, Partitioning, Phase, PlannedOperator, R
 pub use properties::Properties;
 pub use rules::rule::json as value_as_json;
 pub use submitted::{SubmittedJob, SubmittedOperator};
-#[doc(hidden)]
-pub use unknown_field::{is_unknown_field, remove_unknown_fields};
 pub use window::WindowSpec;

@@ -291,8 +291,7 @@ impl Resolver<'_> {
         let is_of_connector = |problem: &Problem| {
             is_connector || ["table.", "function."].iter().any(|part| problem.field.starts_with(part))
         };
-        let is_unknown_field =
-            |problem: &Problem| !is_of_connector(problem) && crate::is_unknown_field(&problem.reason);
+        let is_unknown_field = |problem: &Problem| !is_of_connector(problem) && problem.is_unknown_field();
         problems.extend(found.into_iter().filter(|problem| !is_unknown_field(problem)));
         // An operator with problems may still have a schema; then the operators after it can be checked too.
         // Not when it is too wide: each project can add a thousand columns to those of the one before. A wide

@@ -250,9 +250,6 @@ impl FixedSource {
         let (uid, kind) = (source.uid.to_string(), source.kind.clone());
         if !options.is_paced() {
             let is_endless = !described.is_bounded;
-            if is_endless && input.reading == Reading::Once {
-                bail!("it must be recorded, and an older release cannot replay it");
-            }
             let summary =
                 SourceSummary { uid, kind, rows: 0, treatment: "read as it is, uncounted".to_owned() };
             return Ok(FixedSource { summary, directory, input, is_endless, rereads: None, _manifest: None });
@@ -266,7 +263,7 @@ impl FixedSource {
         let rows_max = options.rows_max;
         let sum = scan.record(&mut recorder, input.reading, rows_max).await?;
         let turns = recorder.turns().filter(|_| takes_turns);
-        let cannot_merge = turns.is_some() && (options.is_upgrade || input.splits.len() > merged::SPLITS_MAX);
+        let cannot_merge = turns.is_some() && input.splits.len() > merged::SPLITS_MAX;
         let is_repeatable = input.reading == Reading::Repeatable && !options.records_all && !cannot_merge;
         let is_recorded = !(scan.has_ended && is_repeatable);
         let treatment = match (is_recorded, scan.has_ended) {

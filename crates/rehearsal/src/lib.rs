@@ -61,11 +61,6 @@ pub struct Options {
     pub records_all: bool,
     /// Whether all steps keep their parallelism and watermarks, even where timing then decides on results.
     pub allows_any_order: bool,
-    /// Whether some nodes are of an earlier release. These can replay a recording, but not merge splits.
-    pub is_upgrade: bool,
-    /// Whether the cluster lacks [`with_kinds`]. Sources are then neither recorded nor paced, and rows are
-    /// discarded unless their sink hashes them or has a scratch place.
-    pub is_old_release: bool,
     /// Whether only file sinks are redirected, as `weir-chaos run --job` promises. Sources run as they are,
     /// and **other sinks write to their real destinations**.
     pub is_as_written: bool,
@@ -82,15 +77,13 @@ impl Options {
             record_for: Duration::from_secs(10),
             records_all: false,
             allows_any_order: false,
-            is_upgrade: false,
-            is_old_release: false,
             is_as_written: false,
         }
     }
 
     /// Whether sources are replaced by ones that replay a fixed input at a chosen pace.
     pub fn is_paced(&self) -> bool {
-        !self.is_old_release && !self.is_as_written
+        !self.is_as_written
     }
 
     fn directory_of(&self, run: Run) -> PathBuf {

@@ -176,9 +176,6 @@ impl Rehearsal {
                     }
                 }
                 None if sink.sides == [Side::Captured] => *operator = capture,
-                None if sink.is_discarded => {
-                    (operator.kind, operator.settings) = ("blackhole".to_owned(), [].into())
-                }
                 None => {}
             }
         }

@@ -43,7 +43,6 @@ pub struct Sink {
     pub treatment: String,
     pub sides: Vec<Side>,
     pub writes_outside: bool,
-    pub is_discarded: bool,
     pub runs: BTreeMap<Run, Output>,
     /// The columns by which it keeps rows, if it does.
     own_key: Option<Vec<String>>,
@@ -76,7 +75,6 @@ impl Sink {
             treatment: "captured".to_owned(),
             sides: vec![Side::Captured],
             writes_outside: false,
-            is_discarded: false,
             runs: BTreeMap::new(),
             own_key: described.and_then(|of| of.partition_by),
         };
@@ -103,7 +101,7 @@ impl Sink {
             *path = path.replace("://", "/");
         }
         match sink.scratch("weir_chaos", &options.directory, registry) {
-            Ok((scratch, _)) if options.scratch || scratch.resource.is_none() => {
+            Ok(_) => {
                 sink.treatment = "written to a scratch place, and read back".to_owned();
                 sink.sides.retain(|_| can_share_input && is_paced);
                 sink.sides.push(Side::ReadBack);
@@ -111,11 +109,7 @@ impl Sink {
                     sink.analysis.suspect(planned, ARRIVAL).reach = Reach::Choice;
                 }
             }
-            Err(reason) if !options.is_old_release => sink.treatment = format!("captured, because {reason}"),
-            _ => {
-                sink.treatment = "discarded, and not compared".to_owned();
-                (sink.sides, sink.is_discarded) = (Vec::new(), true);
-            }
+            Err(reason) => sink.treatment = format!("captured, because {reason}"),
         }
         sink
     }
@@ -143,7 +137,7 @@ impl Sink {
         let settings = Settings::new("", &scratch.source_settings);
         let described = source.describe(&settings);
         let problems = settings.finish();
-        weir_graph::remove_unknown_fields(&mut scratch.source_settings, problems)
+        weir_core::settings::remove_unknown_fields(&mut scratch.source_settings, problems)
             .map_err(|problem| format!("its rows cannot be read back ({problem})"))?;
         Ok((scratch, described.ok_or("its rows cannot be read back")?.schema))
     }

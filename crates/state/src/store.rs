@@ -16,7 +16,6 @@ use crate::{CopiedBytes, MemoryBudget, StepSizes};
 
 mod account;
 mod memory_table;
-mod released;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
 pub mod table;
@@ -157,7 +156,6 @@ type Open = Box<dyn Fn() -> Result<Arc<dyn StateStore>> + Send + Sync>;
 pub struct StateStores {
     inner: Arc<Inner>,
     table_options: Arc<str>,
-    splits_keys: bool,
     budget: Option<Arc<MemoryBudget>>,
     free_disk: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
     account: DiskAccount,
@@ -199,7 +197,6 @@ impl StateStores {
         };
         StateStores {
             inner: Arc::new(inner),
-            splits_keys: true,
             table_options: Arc::default(),
             budget: None,
             free_disk: None,
@@ -212,12 +209,6 @@ impl StateStores {
     #[must_use]
     pub fn tuned(self, options: &str) -> Self {
         StateStores { table_options: options.into(), ..self }
-    }
-
-    /// The same store, for state that release 0.1 may have to restore: no key counts as large.
-    #[must_use]
-    pub fn with_whole_keys(self) -> Self {
-        StateStores { splits_keys: false, ..self }
     }
 
     /// The same store, for operators that spill within an input when this budget is used up.
@@ -253,8 +244,7 @@ impl StateStores {
 
     /// Bounds of single steps for state that may go to this store.
     pub fn sizes(&self) -> StepSizes {
-        let sizes = self.inner.sizes;
-        if self.splits_keys { sizes } else { StepSizes { large_key_bytes: usize::MAX, ..sizes } }
+        self.inner.sizes
     }
 
     /// Copies that checkpoints hold of all state that may go here. The worker's memory budget counts them.

@@ -159,20 +159,14 @@ fn job_moves_to_the_standby_and_back_with_each_row_once() {
 }
 
 #[test]
-fn copies_are_for_the_release_before_until_all_sites_are_said_to_be_upgraded() {
-    let copied_version = |keys: &str| {
+fn feature_level_stays_until_all_sites_are_said_to_be_upgraded() {
+    for (keys, shown) in
+        [("", "Feature level 0.3 (a standby site"), (";oldest-release=0.4", "Feature level 0.4")]
+    {
         let here = TempDir::new().unwrap();
         let standby = format!("site=east;dir={}/copies{keys}", here.path().display());
-        let east = Site::with(&[("WEIR_STANDBY", &standby)], here.path());
-        east.says("apply -f orders.yaml", "Revision 1 runs");
-        east.publishes_more();
-        east.suspend_and_copy();
-        let newest = east.files("copies/copies").into_iter().max().unwrap();
-        let copy = String::from_utf8_lossy(&fs::read(newest).unwrap()).into_owned();
-        copy.split_once("weir-manifest ").unwrap().1[..1].parse::<u32>().unwrap()
-    };
-    assert!(copied_version("") <= 5);
-    assert_eq!(copied_version(";oldest-release=0.3"), 6);
+        Site::with(&[("WEIR_STANDBY", &standby)], here.path()).says("worker list", shown);
+    }
 }
 
 #[test]

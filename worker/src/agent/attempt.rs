@@ -402,13 +402,10 @@ impl Attempts {
             AfterBarrier::GoOn => Passage::MayOvertake,
         };
         let barrier = Barrier { checkpoint, passage };
-        checkpointing.allow_held_changes(order.may_hold_changes);
         let trigger = TriggerOrder {
             arrived_at,
             savepoint_directory: order.savepoint_directory,
             base: CheckpointId(order.base_checkpoint_id),
-            may_be_native: order.may_be_native,
-            may_be_packed: order.may_be_packed,
             inline_bytes_max: order.inline_bytes_max as usize,
             checks_objects: order.checks_objects,
         };
@@ -667,7 +664,6 @@ impl Deployment {
         self.checkpoints.as_ref().filter(|setup| setup.keeps_local_copies).map(|_| plan_hash(&self.plan))
     }
 
-    /// A leader of 0.1 never allows split keys, and may move the job to a worker that cannot read them.
     fn environment(&self, worker: &Worker) -> Environment {
         let mut environment = worker.environment.clone();
         environment.budget = environment.budget.of_job(self.key.job);
@@ -675,9 +671,6 @@ impl Deployment {
         environment.stores = environment.stores.with_budget(Arc::clone(&environment.budget));
         let points = worker.points.clone();
         environment.stores = environment.stores.with_caches(move || points.free_disk());
-        if self.checkpoints.as_ref().is_some_and(|setup| !setup.may_split_keys) {
-            environment.stores = environment.stores.with_whole_keys();
-        }
         environment
     }
 

@@ -22,7 +22,7 @@ const HOME: &str = "home";
 /// What the session knows of the coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Coordinator {
-    /// It cannot help: no tasks run here, or it is of a version that moves none.
+    /// It cannot help: no tasks run here.
     Useless,
     /// There is none at the moment.
     Away,

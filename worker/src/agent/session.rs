@@ -324,10 +324,7 @@ impl<'a> Session<'a> {
         self.unanswered.clear();
         self.attempts.registered();
         self.worker.lease.renew(sent_at, self.terms);
-        self.leaving.coordinator.send_replace(match registered.drains_workers {
-            true => Coordinator::Connected,
-            false => Coordinator::Useless,
-        });
+        self.leaving.coordinator.send_replace(Coordinator::Connected);
     }
 
     async fn serve(&mut self, mut connection: Connection, shutdown: &CancellationToken) -> StreamEnd {

@@ -46,10 +46,6 @@ pub(crate) struct TaskSnapshots {
 }
 
 impl SnapshotHandler for TaskSnapshots {
-    fn may_hold_changes(&self) -> bool {
-        self.checkpointing.may_hold_changes()
-    }
-
     fn snapshot_taken(&self, snapshot: TaskSnapshot) {
         let checkpoint = snapshot.checkpoint;
         let (checkpointing, reporter) = (self.checkpointing.clone(), self.reporter.clone());
@@ -60,7 +56,7 @@ impl SnapshotHandler for TaskSnapshots {
             let answer = match checkpointing.write(snapshot, &history).await {
                 // The checkpoint was aborted, or the attempt has ended.
                 None => return,
-                Some(Ok(written)) => match written.state.encode_for(written.may_be_packed) {
+                Some(Ok(written)) => match written.state.encode() {
                     Ok(state) => {
                         written
                             .kept

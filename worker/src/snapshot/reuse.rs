@@ -54,12 +54,6 @@ impl StoredState {
         self
     }
 
-    /// Without the pieces that a process of 0.2 could not read. They are written again.
-    pub fn without_regrouped(mut self) -> Self {
-        self.pieces.retain(|_, sections| !sections.iter().any(|section| section.is_regrouped));
-        self
-    }
-
     /// All its objects, some more than once.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
         let of_pieces = self.pieces.values().flatten().map(|section| &section.object);

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,10 +65,6 @@ pub struct TriggerOrder {
     pub savepoint_directory: String,
     /// The newest completed checkpoint; 0 for none.
     pub base: CheckpointId,
-    /// Whether all that may restore it can read the [native form](weir_state::native).
-    pub may_be_native: bool,
-    /// Whether all processes read task states and manifests of version 6.
-    pub may_be_packed: bool,
     /// A task that writes no more than this puts it into its answer. **Units**: bytes.
     pub inline_bytes_max: usize,
     /// Whether it first checks that the store still has the objects of its base.
@@ -108,8 +103,6 @@ struct Inner {
     random: Mutex<SplitMix64>,
     orders: watch::Sender<BTreeMap<CheckpointId, TriggerOrder>>,
     given_up: watch::Sender<CheckpointId>,
-    /// What the newest order allows. A barrier may reach a sink before its own order does.
-    may_hold_changes: AtomicBool,
     /// When an order has last checked for lost objects, monotonic.
     checked_at: Mutex<Duration>,
     listings: tokio::sync::Mutex<StoreListings>,
@@ -163,8 +156,6 @@ pub struct WrittenSnapshot {
     pub base: CheckpointId,
     /// What this worker can keep of it; `None` for a savepoint.
     pub kept: Option<Vec<KeptState>>,
-    /// As in its order.
-    pub may_be_packed: bool,
 }
 
 impl Checkpointing {
@@ -198,7 +189,6 @@ impl Checkpointing {
             store,
             orders: watch::channel(BTreeMap::new()).0,
             given_up: watch::channel(CheckpointId(0)).0,
-            may_hold_changes: AtomicBool::new(false),
             checked_at: Mutex::new(clock.monotonic()),
             listings: tokio::sync::Mutex::default(),
             clock,
@@ -222,16 +212,6 @@ impl Checkpointing {
     /// The same for a job with these operators.
     pub fn with_plans(self, plans: OperatorHashes) -> Self {
         Checkpointing { plans: Arc::new(plans), ..self }
-    }
-
-    /// Notes whether sinks may save the rows that they hold back.
-    pub fn allow_held_changes(&self, is_allowed: bool) {
-        self.inner.may_hold_changes.store(is_allowed, Ordering::Relaxed);
-    }
-
-    /// Whether they may.
-    pub fn may_hold_changes(&self) -> bool {
-        self.inner.may_hold_changes.load(Ordering::Relaxed)
     }
 
     /// The hashes of the job's operators.
@@ -448,7 +428,7 @@ impl Checkpointing {
         let (objects, full) = StateObjects::new(inner.stores.buffers().clone(), Handle::current());
         // Somebody waits for a savepoint.
         let (share, clock) = (self.cpu_share.clone().filter(|_| !is_savepoint), Arc::clone(&inner.clock));
-        let plans = (order.may_be_native && !is_savepoint).then(|| self.plans());
+        let plans = (!is_savepoint).then(|| self.plans());
         let encoding = weir_blocking::spawn(move || {
             let objects =
                 objects.throttled(share.map(|share| Throttle::begin(share, clock, order.arrived_at)));
@@ -480,7 +460,7 @@ impl Checkpointing {
         drop(turn);
         reached(fail_point::UPLOADED).await;
         let kept = (!is_savepoint).then_some(kept);
-        Ok(WrittenSnapshot { state, stats, base: order.base, kept, may_be_packed: order.may_be_packed })
+        Ok(WrittenSnapshot { state, stats, base: order.base, kept })
     }
 
     /// What the checkpoint of this order need not write. A savepoint refers to no earlier objects.
@@ -517,8 +497,7 @@ impl Checkpointing {
             Err(error) => tracing::warn!("cannot check that the store still has earlier state: {error}"),
         }
         let full_bytes = inner.stores.buffers().object_bytes() as u64;
-        let known = history.lock().reusable(order.base, full_bytes, order.arrived_at);
-        if order.may_be_packed { known } else { known.without_regrouped() }
+        history.lock().reusable(order.base, full_bytes, order.arrived_at)
     }
 
     /// Unread sections as the checkpoint of this order can name them: a savepoint gets copies.

@@ -38,9 +38,9 @@ fn new_row_count(state: &TaskState, before: &TaskState) -> u64 {
 async fn in_memory(writer: &Checkpointing) -> TaskState {
     let task = Subtask::new(writer, 0, 1);
     task.count(KEYS);
-    task.write(1, task.freeze(), order(true)).await.expect("it is stored");
+    task.write(1, task.freeze(), order()).await.expect("it is stored");
     task.count(0..20);
-    task.write(2, task.freeze(), order(true)).await.expect("it is stored").state
+    task.write(2, task.freeze(), order()).await.expect("it is stored").state
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn only_changes_are_written_after_a_restart_and_after_scaling_up() {
             task.count(10..30);
             task.count(400..405);
             task.remove(100..110);
-            let written = task.write(3, task.freeze(), packed_order()).await.expect("it is stored");
+            let written = task.write(3, task.freeze(), order()).await.expect("it is stored");
             written_count += new_row_count(&written.state, &before);
         }
         // The ten other rows of the small layer may leave an object that is mostly unused.
@@ -72,14 +72,14 @@ async fn all_rows_are_written_under_another_plan_and_by_a_job_that_inherits_noth
         let mut next = Subtask::new(&writer_of_job(JobId(job), 32 << 20, directory.path()), 0, 1);
         next.record.inherits_objects = inherits_objects;
         next.restore(before.clone(), plan, Vec::new()).await;
-        let first = next.write(1, next.freeze(), order(true)).await.expect("it is stored");
+        let first = next.write(1, next.freeze(), order()).await.expect("it is stored");
         let written_count = new_row_count(&first.state, &before);
         assert!(expected.contains(&written_count), "job {job} has written {written_count} rows");
     }
 }
 
 /// Each round restores at some parallelism, and takes up to three checkpoints. Before each, keys come, change
-/// and go, and the store may lose an object or a process of 0.2 may join.
+/// and go, and the store may lose an object.
 #[tokio::test]
 async fn rows_count_once_and_stay_removed_through_any_rescales() {
     let mut shared_count = 0;
@@ -111,7 +111,7 @@ async fn rows_count_once_and_stay_removed_through_any_rescales() {
                 let [counted, removed] = [(); 2].map(|()| draw(440) as i64).map(|first| first..first + 12);
                 counted.clone().for_each(|key| *model.entry(key).or_default() += 1);
                 model.retain(|key, _| !removed.contains(key));
-                let order = TriggerOrder { may_be_packed: draw(8) > 0, checks_objects: true, ..order(true) };
+                let order = TriggerOrder { checks_objects: true, ..order() };
                 if draw(8) == 0 {
                     let lost = &sections(&state, "t").last().expect("it has rows").object.path;
                     writer.store("").unwrap().delete(lost).await.unwrap();
@@ -124,7 +124,6 @@ async fn rows_count_once_and_stay_removed_through_any_rescales() {
                     let written = task.write(checkpoint, task.freeze(), order.clone()).await;
                     let own = written.expect("it is stored").state;
                     shared_count += sections(&own, "t").iter().filter(|section| section.is_regrouped).count();
-                    assert!(order.may_be_packed || is_native(&own), "version 5 has no regrouped references");
                     state.operators.extend(own.operators);
                 }
             }

@@ -206,8 +206,8 @@ impl Subtask {
     }
 }
 
-fn order(may_be_native: bool) -> TriggerOrder {
-    TriggerOrder { may_be_native, ..TriggerOrder::default() }
+fn order() -> TriggerOrder {
+    TriggerOrder::default()
 }
 
 fn store() -> (Checkpointing, tempfile::TempDir) {
@@ -215,28 +215,35 @@ fn store() -> (Checkpointing, tempfile::TempDir) {
     (writer_in(directory.path()), directory)
 }
 
+/// Without the hash of its plan, an operator's rows are written plain.
+fn plain_store() -> (Checkpointing, tempfile::TempDir) {
+    let (writer, directory) = store();
+    (writer.with_plans(Default::default()), directory)
+}
+
 fn sections<'s>(state: &'s TaskState, table: &str) -> &'s [SectionRef] {
     &state.operators[0].state.tables.iter().find(|it| it.name == table).expect("it is there").sections
 }
 
 fn is_native(state: &TaskState) -> bool {
-    state.encode().expect("it keeps the rules").starts_with(b"weir-task-state 5 ")
+    state.operators[0].state.tables.iter().any(|table| table.name == "t~files")
 }
 
 #[tokio::test]
 async fn each_form_restores_at_any_parallelism_and_files_are_taken_only_under_their_plan() {
-    for may_be_native in [true, false] {
-        let ((writer, _directory), mut state) = (store(), TaskState::default());
+    for has_files in [true, false] {
+        let (writer, _directory) = if has_files { store() } else { plain_store() };
+        let mut state = TaskState::default();
         for index in 0..2 {
-            let [_, last] = Subtask::new(&writer, index, 2).play(order(may_be_native)).await;
+            let [_, last] = Subtask::new(&writer, index, 2).play(order()).await;
             state.operators.extend(last.state.operators);
         }
-        assert_eq!(is_native(&state), may_be_native);
+        assert_eq!(is_native(&state), has_files);
         for (parallelism, plan) in [(1, 1), (2, 1), (3, 1), (3, 2)] {
             for index in 0..parallelism {
                 let mut next = Subtask::new(&writer, index, parallelism);
                 next.restore(state.clone(), plan, Vec::new()).await;
-                assert_eq!(next.table.lock().has_spilled(), may_be_native && plan == 1);
+                assert_eq!(next.table.lock().has_spilled(), has_files && plan == 1);
                 next.assert_counts();
             }
         }
@@ -246,7 +253,7 @@ async fn each_form_restores_at_any_parallelism_and_files_are_taken_only_under_th
 #[tokio::test]
 async fn next_job_refers_to_restored_files_only_if_it_inherits_them() {
     let (writer, directory) = store();
-    let [_, cut] = Subtask::new(&writer, 0, 1).play(order(true)).await;
+    let [_, cut] = Subtask::new(&writer, 0, 1).play(order()).await;
     for inherits_objects in [true, false] {
         let job = weir_core::JobId(2 + u128::from(inherits_objects));
         let writer = crate::snapshot::rollback::tests::writer_of_job(job, 32 << 20, directory.path());
@@ -254,7 +261,7 @@ async fn next_job_refers_to_restored_files_only_if_it_inherits_them() {
         next.record.inherits_objects = inherits_objects;
         next.restore(cut.state.clone(), 1, Vec::new()).await;
         // The first checkpoint of a job has no base.
-        let first = next.write(1, next.freeze(), order(true)).await.expect("it is stored").state;
+        let first = next.write(1, next.freeze(), order()).await.expect("it is stored").state;
         let is_shared = |section| sections(&cut.state, "t~files").contains(section);
         assert_eq!(sections(&first, "t~files").iter().any(is_shared), inherits_objects);
         let mut last = Subtask::new(&writer, 0, 1);
@@ -263,15 +270,11 @@ async fn next_job_refers_to_restored_files_only_if_it_inherits_them() {
     }
 }
 
-fn packed_order() -> TriggerOrder {
-    TriggerOrder { may_be_packed: true, ..order(true) }
-}
-
 /// A new subtask that has restored the checkpoint `base`, and its first own one.
 async fn rescaled(mut task: Subtask, base: u64, state: &TaskState) -> (Subtask, TaskState) {
     task.record.checkpoint = CheckpointId(base);
     task.restore(state.clone(), 1, Vec::new()).await;
-    let written = task.write(base + 1, task.freeze(), packed_order()).await;
+    let written = task.write(base + 1, task.freeze(), order()).await;
     let sent = written.expect("it is stored").state.encode().expect("it keeps the rules");
     (task, TaskState::decode(&sent, "answer").expect("it is whole"))
 }
@@ -291,7 +294,7 @@ async fn rescaled_subtasks_name_the_old_files_and_each_row_counts_once() {
         let first = subtask(0, 1);
         first.count(KEYS);
         first.table.lock().open().spill_all().expect("there is room");
-        let mut state = first.write(4, first.freeze(), order(true)).await.expect("it is stored").state;
+        let mut state = first.write(4, first.freeze(), order()).await.expect("it is stored").state;
         for (count, parallelism) in (2i64..).zip([2, 4, 4, 3, 1, 2]) {
             let base = 2 * count as u64;
             let mut next = TaskState::default();
@@ -305,8 +308,7 @@ async fn rescaled_subtasks_name_the_old_files_and_each_row_counts_once() {
                 let counts = task.count(KEYS);
                 assert!(counts.iter().all(|(_, found)| *found == count), "{counts:?} at {parallelism}");
                 task.table.lock().open().spill_all().expect("there is room");
-                let written =
-                    task.write(base + 2, task.freeze(), packed_order()).await.expect("it is stored");
+                let written = task.write(base + 2, task.freeze(), order()).await.expect("it is stored");
                 next.operators.extend(written.state.operators);
             }
             state = next;
@@ -315,22 +317,18 @@ async fn rescaled_subtasks_name_the_old_files_and_each_row_counts_once() {
 }
 
 #[tokio::test]
-async fn shared_files_are_named_after_a_restart_and_written_again_for_an_older_process() {
+async fn shared_files_are_named_after_a_restart() {
     let (writer, _directory) = store();
-    let [_, cut] = Subtask::new(&writer, 0, 1).play(order(true)).await;
+    let [_, cut] = Subtask::new(&writer, 0, 1).play(order()).await;
     let shared = |state: &TaskState| {
         Vec::from_iter(sections(state, "t~files").iter().filter(|section| section.is_regrouped).cloned())
     };
     let (_, first) = rescaled(Subtask::new(&writer, 1, 4), 2, &cut.state).await;
-    let (task, restarted) = rescaled(Subtask::new(&writer, 1, 4), 3, &first).await;
+    let (_, restarted) = rescaled(Subtask::new(&writer, 1, 4), 3, &first).await;
     assert!(!shared(&first).is_empty() && shared(&restarted) == shared(&first));
-    let beside_older = task.write(5, task.freeze(), order(true)).await.expect("it is stored").state;
-    assert!(is_native(&beside_older), "version 5 has no regrouped references");
-    for state in [restarted, beside_older] {
-        let mut last = Subtask::new(&writer, 1, 4);
-        last.restore(state, 1, Vec::new()).await;
-        last.assert_counts();
-    }
+    let mut last = Subtask::new(&writer, 1, 4);
+    last.restore(restarted, 1, Vec::new()).await;
+    last.assert_counts();
 }
 
 /// As `ranges` merges them.
@@ -350,7 +348,7 @@ async fn table_of_two_instances_restores_at_any_parallelism() {
         });
         table.pieces.extend(other.pieces);
         table.pieces.retain(|piece| !matches!(piece, FrozenPiece::Rollback(..)));
-        state = instances[0].write(id, table, order(true)).await.expect("it is stored").state;
+        state = instances[0].write(id, table, order()).await.expect("it is stored").state;
     }
     for (index, parallelism) in [(0, 1), (0, 2), (1, 2), (1, 3)] {
         let mut next = Subtask::new(&writer, index, parallelism);
@@ -364,7 +362,7 @@ async fn table_of_two_instances_restores_at_any_parallelism() {
 async fn kept_files_that_are_gone_are_downloaded() {
     let ((writer, directory), all) = (store(), KeyGroupRange::of_subtask(0, 1, GROUPS));
     let stores = StateStores::on_disk(directory.path().join("state"), 16 << 20);
-    let [_, last] = Subtask::on(stores.clone(), &writer, all).play(order(true)).await;
+    let [_, last] = Subtask::on(stores.clone(), &writer, all).play(order()).await;
     let (mut paths, mut removed) = (vec![directory.path().join("state")], 0);
     while let Some(path) = paths.pop() {
         // The store may be removing the database of the last task.
@@ -382,8 +380,7 @@ async fn kept_files_that_are_gone_are_downloaded() {
 async fn savepoint_has_plain_rows() {
     let (writer, directory) = store();
     let savepoint_directory = format!("file://{}/savepoint", directory.path().display());
-    let [_, last] =
-        Subtask::new(&writer, 0, 1).play(TriggerOrder { savepoint_directory, ..order(true) }).await;
+    let [_, last] = Subtask::new(&writer, 0, 1).play(TriggerOrder { savepoint_directory, ..order() }).await;
     assert!(!is_native(&last.state));
     assert_eq!(sections(&last.state, "t").iter().map(|it| it.rows).sum::<u64>(), 600);
 }
@@ -392,14 +389,14 @@ async fn savepoint_has_plain_rows() {
 async fn only_changes_are_written_also_after_a_restore_with_or_without_kept_files() {
     for is_kept in [true, false] {
         let (writer, _directory) = store();
-        let [first, last] = Subtask::new(&writer, 0, 1).play(order(true)).await;
+        let [first, last] = Subtask::new(&writer, 0, 1).play(order()).await;
         let (layers, file) = (sections(&last.state, "t"), &sections(&first.state, "t~files")[0]);
         assert_eq!((layers[0].rows, &layers[1..]), (20, sections(&first.state, "t")));
         assert!(layers[1].offset < file.offset, "memory is written first");
         let mut next = Subtask::new(&writer, 0, 1);
         next.restore(last.state, 1, last.kept.filter(|_| is_kept).unwrap_or_default()).await;
         assert_eq!(next.disk.size_bytes() == 0, is_kept, "kept files are not downloaded");
-        let third = next.write(3, next.freeze(), order(true)).await.expect("it is stored");
+        let third = next.write(3, next.freeze(), order()).await.expect("it is stored");
         assert_eq!(&sections(&third.state, "t~files")[0], file);
         let mut next = Subtask::new(&writer, 0, 1);
         next.restore(third.state, 1, Vec::new()).await;
@@ -409,12 +406,12 @@ async fn only_changes_are_written_also_after_a_restore_with_or_without_kept_file
 
 #[tokio::test]
 async fn lost_object_is_replaced_on_request_and_after_a_minute() {
-    let requested = TriggerOrder { checks_objects: true, ..order(true) };
-    let later = TriggerOrder { arrived_at: Duration::from_secs(61), ..order(true) };
+    let requested = TriggerOrder { checks_objects: true, ..order() };
+    let later = TriggerOrder { arrived_at: Duration::from_secs(61), ..order() };
     for checking in [requested, later] {
         let (writer, _directory) = store();
         let task = Subtask::new(&writer, 0, 1);
-        let [first, _] = task.play(order(true)).await;
+        let [first, _] = task.play(order()).await;
         let lost = &sections(&first.state, "t~files")[0].object.path;
         writer.store("").unwrap().delete(lost).await.unwrap();
         let mended = task.write(3, task.freeze(), checking).await.expect("it is stored");
@@ -426,10 +423,10 @@ async fn lost_object_is_replaced_on_request_and_after_a_minute() {
 }
 
 #[tokio::test]
-async fn small_state_lies_in_the_answer_until_a_process_cannot_read_that() {
+async fn small_state_lies_in_the_answer_and_no_later_checkpoint_refers_to_it() {
     let (writer, _directory) = store();
     let task = Subtask::new(&writer, 0, 1);
-    let inline = TriggerOrder { inline_bytes_max: 1 << 20, checks_objects: true, ..order(true) };
+    let inline = TriggerOrder { inline_bytes_max: 1 << 20, checks_objects: true, ..order() };
     let [_, small] = task.play(inline).await;
     assert_eq!(small.stats.lost_object_count, 0);
     assert!(writer.store("").unwrap().list("").await.unwrap().is_empty());
@@ -437,8 +434,9 @@ async fn small_state_lies_in_the_answer_until_a_process_cannot_read_that() {
     let sent = small.state.encode().expect("it keeps the rules");
     next.restore(TaskState::decode(&sent, "answer").expect("it is whole"), 1, Vec::new()).await;
     for task in [&task, &next] {
-        let stored = task.write(3, task.freeze(), order(true)).await.expect("it is stored");
-        assert!(is_native(&stored.state), "version 5 has no inline objects");
+        let stored = task.write(3, task.freeze(), order()).await.expect("it is stored");
+        let tables = &stored.state.operators[0].state.tables;
+        assert!(tables.iter().flat_map(|table| &table.sections).all(|section| !section.object.is_inline()));
         assert_eq!(stored.stats.lost_object_count, 0);
         let mut last = Subtask::new(&writer, 0, 1);
         last.restore(stored.state, 1, Vec::new()).await;
@@ -450,10 +448,10 @@ async fn small_state_lies_in_the_answer_until_a_process_cannot_read_that() {
 async fn objects_of_a_failed_checkpoint_are_checked_before_the_next_refers_to_them() {
     let (writer, _directory) = store();
     let task = Subtask::new(&writer, 0, 1);
-    let [_, failed] = task.play(order(true)).await;
+    let [_, failed] = task.play(order()).await;
     writer.store("").unwrap().delete(&sections(&failed.state, "t")[0].object.path).await.unwrap();
     let checkpoint = CheckpointId(3);
-    writer.ordered(checkpoint, TriggerOrder { base: CheckpointId(1), ..order(true) });
+    writer.ordered(checkpoint, TriggerOrder { base: CheckpointId(1), ..order() });
     let snapshot = TaskSnapshot { checkpoint, ..snapshot_of(task.freeze()) };
     let written = writer.write(snapshot, &task.record.history).await.unwrap().unwrap();
     let mut next = Subtask::new(&writer, 0, 1);
@@ -463,11 +461,11 @@ async fn objects_of_a_failed_checkpoint_are_checked_before_the_next_refers_to_th
 
 #[tokio::test]
 async fn unchanged_rows_without_numbers_are_uploaded_once_an_hour() {
-    let (writer, _directory) = store();
+    let (writer, _directory) = plain_store();
     let task = Subtask::new(&writer, 0, 1);
-    task.play(order(false)).await;
+    task.play(order()).await;
     for (id, minutes, is_uploaded) in [(3, 0, false), (4, 59, false), (5, 61, true)] {
-        let order = TriggerOrder { arrived_at: Duration::from_mins(minutes), ..order(false) };
+        let order = TriggerOrder { arrived_at: Duration::from_mins(minutes), ..order() };
         let written = task.write(id, task.freeze(), order).await.expect("it is stored");
         assert_eq!(written.stats.new_bytes > 0, is_uploaded, "after {minutes} minutes");
         let mut next = Subtask::new(&writer, 0, 1);
@@ -490,8 +488,8 @@ async fn checkpoint_that_times_out_is_uploaded_to_its_end_for_the_next() {
         drop(aborting.abort(CheckpointId(1)));
         Ok(Vec::new())
     })));
-    writer.ordered(CheckpointId(1), order(true));
-    writer.ordered(CheckpointId(2), order(true));
+    writer.ordered(CheckpointId(1), order());
+    writer.ordered(CheckpointId(2), order());
     let following = TaskSnapshot { checkpoint: CheckpointId(2), ..snapshot_of(task.freeze()) };
     let history = &task.record.history;
     let (aborted, written) =
@@ -507,7 +505,7 @@ async fn checkpoint_that_times_out_is_uploaded_to_its_end_for_the_next() {
 #[tokio::test]
 async fn download_waits_for_a_full_disk_and_warns() {
     let (writer, _directory) = store();
-    let [_, last] = Subtask::new(&writer, 0, 1).play(order(true)).await;
+    let [_, last] = Subtask::new(&writer, 0, 1).play(order()).await;
     let mut next = Subtask::new(&writer, 0, 1);
     let (disk, clock, gauges) = (Arc::clone(&next.disk), next.clock.clone(), next.metrics.gauges.clone());
     disk.set_full(true);
@@ -531,6 +529,6 @@ async fn failed_checkpoint_names_the_damaged_file() {
     let task = Subtask::new(&writer, 0, 1);
     let damage = StateError::Damaged { place: "7.sst".to_owned(), reason: "it is gone".to_owned() };
     let pieces = vec![FrozenPiece::once(std::iter::once(Err(damage.into())))];
-    let error = task.write(1, FrozenTable { pieces, ..task.freeze() }, order(true)).await.expect_err("fails");
+    let error = task.write(1, FrozenTable { pieces, ..task.freeze() }, order()).await.expect_err("fails");
     assert!(error.code == STATE_STORE && error.to_string().contains("'7.sst' is damaged"), "{error:?}");
 }

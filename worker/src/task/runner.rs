@@ -76,11 +76,6 @@ pub trait SnapshotHandler: Send + Sync {
 
     /// The task cannot take part in the checkpoint.
     fn declined(&self, checkpoint: CheckpointId, error: TaskError);
-
-    /// Whether every worker that may restore a checkpoint knows the rows that sinks hold back.
-    fn may_hold_changes(&self) -> bool {
-        true
-    }
 }
 
 /// What a finished task leaves to be committed. Its operators hold the output that its sinks prepared.
@@ -263,8 +258,7 @@ impl TaskRunner {
             }
             PendingOutput::SinkBarrier { sink, node, checkpoint, passage, watermark } => {
                 let began = self.clock.monotonic();
-                let may_hold = self.snapshots.as_ref().is_some_and(|snapshots| snapshots.may_hold_changes());
-                let keeps_rows = passage == Passage::Overtakes && may_hold;
+                let keeps_rows = passage == Passage::Overtakes;
                 let lull = if keeps_rows { Lull::OvertakingBarrier } else { Lull::NothingInFlight };
                 self.write_held_rows(sink, lull).await?;
                 let is_last = passage.is_last();

@@ -459,26 +459,3 @@ async fn region_is_canceled_and_deployed_again_beside_one_that_runs_on() {
     assert_eq!(cluster.reconnect(0, 7).await.tasks.len(), 4, "the next coordinator learns of all ends");
     cluster.end().await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_key_is_large_unless_the_leader_allows_split_keys() {
-    let step = |kind: &'static str, role, inputs| Step {
-        uid: kind.to_owned(),
-        kind,
-        role,
-        settings: Vec::new(),
-        parallelism: 1,
-        inputs,
-    };
-    let source = step("numbers", PlannedRole::Source, Some(Vec::new()));
-    let plan = plan_of(&[source, step("large_keys", PlannedRole::Operator, None)], &[]);
-    let (mut cluster, directory) = (Cluster::start(1).await, tempfile::tempdir().expect("a directory"));
-    for (attempt, may_split_keys, bytes) in [(1, false, usize::MAX), (2, true, 64 << 10)] {
-        let (store, incarnation) = (format!("file://{}", directory.path().display()), "1".repeat(32));
-        let setup = v1::CheckpointSetup { store, incarnation, may_split_keys, ..Default::default() };
-        cluster.deploy_with(&plan, attempt, |deploy| deploy.checkpoints = Some(setup.clone())).await;
-        let end = format!("{:?}", cluster.next_state(&[TaskState::Failed]).await);
-        assert!(end.contains(&format!("above {bytes} bytes")), "{end}");
-    }
-    cluster.end().await;
-}

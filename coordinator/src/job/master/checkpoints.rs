@@ -32,7 +32,6 @@ use crate::checkpoint::trigger::{DueCheckpoint, inline_bytes_max, may_overtake};
 use crate::job::background::{BackgroundResult, Continuation};
 use crate::job::checkpointing::CheckpointPhase;
 use crate::job::lifecycle::{Event, Stage};
-use crate::job::older_process::older_process;
 use crate::job::orders::{CheckpointRequest, TakenCheckpoint};
 use crate::job::state::TaskKey;
 use crate::job::submit::{RestorePoint, detached_snapshots};
@@ -115,9 +114,6 @@ impl Master {
         let tasks: Vec<TaskKey> = self.lifecycle.tasks().map(|(task, _)| task).collect();
         let pending = PendingCheckpoint::new(checkpoint, tasks, self.attempt.finals().clone(), deadline);
         let snapshots = detached_snapshots(self.restore.manifest(), &self.job.plan, &self.context.registry);
-        let may_be_packed = older_process(&self.context).is_none();
-        // Older releases read savepoints, which is the way back from an upgrade.
-        let may_be_inline = may_be_packed && savepoint.is_none();
         let order = v1::TriggerCheckpoint {
             token: Some(self.attempt.wire_token()),
             checkpoint_id: checkpoint.0,
@@ -125,12 +121,11 @@ impl Master {
             after_barrier: after_barrier(request.as_ref()).into(),
             base_checkpoint_id: self.ledger.durable().latest().map_or(0, |latest| latest.checkpoint.0),
             may_be_native: true,
-            may_be_packed,
-            inline_bytes_max: if may_be_inline { inline_bytes_max(&self.job.plan) } else { 0 },
+            may_be_packed: true,
+            may_hold_changes: true,
+            inline_bytes_max: if savepoint.is_none() { inline_bytes_max(&self.job.plan) } else { 0 },
             // After an upgrade, a rescale or a move, the tasks that could replace a lost object are gone.
             checks_objects: request.is_some(),
-            may_hold_changes: self.context.cluster.older_workers().is_empty()
-                && !self.context.cluster.has_older_site(),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
                 // A barrier could overtake a parent row, and publish its child without it.
@@ -257,9 +252,9 @@ impl Master {
         manifest
     }
 
-    /// Chooses format 6 for a checkpoint, if all processes read it.
+    /// A checkpoint lists its sections in indexes. A savepoint must be readable on its own.
     fn packed(&self, mut manifest: Manifest) -> Manifest {
-        if manifest.kind == CheckpointKind::Checkpoint && older_process(&self.context).is_none() {
+        if manifest.kind == CheckpointKind::Checkpoint {
             let Manifest { job, incarnation, attempt, .. } = manifest;
             let base = self.restore.manifest().filter(|base| base.kind == CheckpointKind::Checkpoint);
             manifest.pack(base, || self.context.stores.state_object(job, incarnation, attempt));
@@ -383,7 +378,6 @@ impl Master {
         self.trace_checkpoint(checkpoint_id);
         tracing::info!(checkpoint = %ended.id, path, "savepoint completed");
         let duration_ms = Some(millis(duration));
-        // A coordinator of 0.2 that takes over finds the path after the first ": ".
         let text = format!("savepoint {checkpoint_id} is complete, and belongs to you: {path}");
         let savepoint_path = path.clone();
         self.tell(JobEvent {

@@ -333,23 +333,7 @@ impl Master {
             }
         }
         self.tell_scheduled(&self.attempt.placement().clone());
-        self.warn_of_older_worker();
         self.happened(Event::Placed(self.attempt.placement().clone()));
-    }
-
-    /// Warns if a task that may have run on this release takes its state to the one before.
-    fn warn_of_older_worker(&mut self) {
-        let (older, before) = (self.context.cluster.older_workers(), self.attempt.placed_before());
-        let back = self.attempt.placement().iter().find(|(task, worker)| {
-            older.contains(*worker) && before.get(*task).is_none_or(|before| !older.contains(before))
-        });
-        if let Some((_, worker)) = back.filter(|_| self.restore.manifest().is_some()) {
-            let text = format!(
-                "tasks go to worker {worker}, of version 0.2, as no newer one has room. They run there \
-                 without the corrections and guards of this release"
-            );
-            self.tell(event(EventKind::Warning, text));
-        }
     }
 
     /// Sends these tasks to their workers.
@@ -366,7 +350,7 @@ impl Master {
             first_checkpoint_id: self.checkpointing.next_id().0,
             may_split_keys: true,
         };
-        let restores = match self.restore.to_wire(self.context.cluster.older_workers().is_empty()) {
+        let restores = match self.restore.to_wire() {
             Ok(restores) => restores,
             Err(error) => {
                 let failure = self.failure(error.code(), error.domain(), report(&error));

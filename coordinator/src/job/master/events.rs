@@ -296,8 +296,7 @@ impl Master {
     pub(super) fn tell_waiting(&mut self) {
         if self.context.cluster.awaits_slots(self.id) {
             let (needed, free) = (self.job.plan.slots_needed(), self.context.cluster.free_slots(self.id));
-            let why = self.context.cluster.why_not_older(self.id);
-            self.tell(event(EventKind::Waiting, format!("the job {}{why}", waiting_for(needed, free))));
+            self.tell(event(EventKind::Waiting, format!("the job {}", waiting_for(needed, free))));
         }
     }
 

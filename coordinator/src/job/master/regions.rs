@@ -152,7 +152,6 @@ impl Master {
             finished: self.attempt.finals().keys().copied().collect(),
             joint_operators: self.job.joint_operators(),
             last_cut: self.failover.last_cut,
-            has_older_worker: self.context.cluster.has_older_worker(),
             is_starting: matches!(self.failover.step, Some(Step::Placing { .. } | Step::Starting { .. })),
         }
     }

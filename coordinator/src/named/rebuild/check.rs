@@ -13,7 +13,6 @@ use super::graft;
 use super::scope::{self, find, settings_of};
 use crate::job::failure;
 use crate::job::master::CoordinatorContext;
-use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::submit::{owner_of, plan, whole_job};
 use crate::named::one_way::reads_once;
 use crate::named::sink_keys::{KeyChange, spelling, type_change};
@@ -38,12 +37,6 @@ pub(crate) async fn examine_build(
     (revision, declared): (&Revision, v1::JobGraph),
     context: &CoordinatorContext,
 ) -> Result<Option<Succession>, Rejection> {
-    if let Some(OlderProcess::Active { who, version }) = older_process_now(context).await {
-        let kind = build.order.kind().word();
-        return Err(Rejection::of(format!(
-            "{who} has version {version}, and knows no {kind}: upgrade it first"
-        )));
-    }
     let design = Design::new(book, build, declared, revision, context).await?;
     if design.replaced.is_empty() {
         return Ok(None);

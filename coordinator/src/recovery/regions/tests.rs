@@ -59,7 +59,6 @@ fn calm(plan: &JobPlan) -> Situation<'_> {
         finished: BTreeSet::new(),
         joint_operators: BTreeSet::new(),
         last_cut: LastCut::Checkpoint,
-        has_older_worker: false,
         is_starting: false,
     }
 }
@@ -86,7 +85,6 @@ fn each_doubt_restarts_all_tasks_unless_it_is_about_another_region() {
     };
     check(Situation { last_cut: LastCut::Unknown, ..calm(&plan) }, Err(Obstacle::NoCheckpoint));
     check(Situation { last_cut: LastCut::Savepoint, ..calm(&plan) }, Err(Obstacle::Savepoint));
-    check(Situation { has_older_worker: true, ..calm(&plan) }, Err(Obstacle::OlderWorker));
     check(Situation { is_starting: true, ..calm(&plan) }, Err(Obstacle::FailedAgain));
     check(Situation { finished: [TaskKey::new(0, 1)].into(), ..calm(&plan) }, Err(Obstacle::Finished));
     check(Situation { finished: [TaskKey::new(0, 0)].into(), ..calm(&plan) }, Ok(region.clone()));

@@ -309,32 +309,6 @@ proptest! {
     }
 }
 
-fn with_older_worker() -> SlotLedger {
-    let mut ledger = SlotLedger::default();
-    ledger.mark_older("old".into());
-    ledger.add_worker("old".into(), 4);
-    ledger.add_worker("new".into(), 2);
-    ledger
-}
-
-#[test]
-fn older_worker_gets_only_what_the_others_have_no_room_for() {
-    let mut ledger = with_older_worker();
-    ledger.prefer(JobId(1), [("old".into(), 3)].into());
-    assert_eq!(ledger.request(JobId(1), 3)[0].slots, ["new".into(), "new".into(), "old".into()]);
-}
-
-#[test]
-fn job_that_an_older_worker_cannot_restore_waits_alone_and_can_move_there_later() {
-    let mut ledger = with_older_worker();
-    ledger.mark_too_new(JobId(1));
-    assert!(ledger.request(JobId(1), 3).is_empty() && ledger.is_too_new(JobId(1)));
-    assert_eq!(jobs(&ledger.request(JobId(2), 1)), [2]);
-    assert_eq!(jobs(&ledger.add_worker("newest".into(), 2)), [1]);
-    assert!(ledger.jobs_on(&"old".into()).is_empty());
-    assert_eq!(ledger.shortage_without(&workers(&["new", "newest"])), None);
-}
-
 #[test]
 fn kept_slots_go_to_the_successor_and_not_to_a_job_that_waits() {
     let (old, waiting, new) = (JobId(1), JobId(2), JobId(3));

@@ -64,7 +64,6 @@ async fn import(function: &Function, context: &CoordinatorContext) -> Result<Fun
             Err(status) if status.code() == Code::InvalidArgument => {
                 return Err(format!("on worker {worker}: {}", status.message()));
             }
-            Err(status) if status.code() == Code::Unimplemented => format!("{worker} is of an older release"),
             Err(status) => format!("{worker}: {}", net::reason(&status)),
         };
     }

@@ -6,23 +6,21 @@ use std::time::Duration;
 
 use prost::Message;
 use tonic::Status;
-use weir_core::{JobId, Problem};
+use weir_core::{JobId, Problem, hex};
 use weir_graph::config::{REWIND_WATERMARK, asks_for_rewind};
 use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
 
 use super::{NamedJobs, to_its_end};
+use crate::feature_level;
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
-use crate::job::submit::{
-    as_planned_earlier, repeated_output, taken_sessions, whole_job, with_functions, without_ignored_options,
-};
+use crate::job::submit::{in_form_of, repeated_output, taken_sessions, whole_job, with_functions};
 use crate::named::{
     Rejection, Succession, check_connectors, check_forgotten, effects_of_discard, effects_of_fresh,
-    examine_build, examine_revision, ways_on,
+    examine_build, examine_revision, keep_steps_if_asked, ways_on,
 };
 use crate::named_book::{Application, Book, BuildOrder, Declaration, Novelty, Revision};
 use crate::sealing::{self, Owner};
 use crate::service::document::PlannedDocument;
-use crate::service::upgrade;
 
 const NAME_BYTES_MAX: usize = 128;
 const PROBATION_MS: u64 = 5 * 60 * 1000;
@@ -110,7 +108,7 @@ fn digest(graph: &v1::JobGraph) -> String {
     let mut operators = Vec::from_iter(&graph.operators);
     operators.sort_by_key(|operator| &operator.uid);
     operators.iter().for_each(|operator| digest.update(&operator.encode_length_delimited_to_vec()));
-    digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest.finish())
 }
 
 fn application(
@@ -211,18 +209,16 @@ impl NamedJobs {
         let mut graph = v1::JobGraph { name: name.clone(), ..planned.graph.clone() };
         let mut risks = retain_checkpoints(&mut graph);
         let completed = self.completed(graph, copy_of > 0).await;
-        let graph = match completed.and_then(|graph| has_sinks(graph, &request.keep_rows)) {
+        let mut graph = match completed.and_then(|graph| has_sinks(graph, &request.keep_rows)) {
             Ok(graph) => graph,
             Err(problems) => return Ok(v1::ApplyJobResponse { problems: placed(&problems), ..answer }),
         };
-        let (mut graph, upgrade_risks) = upgrade::fitted(graph, &self.context).await;
-        risks.extend(upgrade_risks);
         let applied_at_unix_ms = self.context.clock.wall_unix_us() / 1000;
         let book = self.book_of(&name);
         let digest = match book.revision(copy_of) {
             Some(copied) => copied.shown.digest.clone(),
             None if request.fresh => digest(&graph),
-            None => self.digest_among(&graph, &document, &book, &mut risks).await,
+            None => self.digest_among(&graph, &book).await,
         };
         let shown = v1::Revision { digest, applied_by, applied_at_unix_ms, copy_of, ..Default::default() };
         let has_savepoint = !request.restore_path.is_empty();
@@ -241,7 +237,6 @@ impl NamedJobs {
                     application.revision.shown.one_way.clone_from(&one_way);
                     (answer.verdicts, answer.one_way) = (judgement.verdicts, one_way);
                     risks.extend(judgement.risks);
-                    risks.extend(upgrade::standby_risks(&graph, &self.context));
                 }
                 Err(mut rejection) => {
                     answer.ways = Box::pin(self.advise(&application, graph, &mut rejection)).await;
@@ -320,36 +315,14 @@ impl NamedJobs {
         }
     }
 
-    /// The digest of the present revision if an earlier release made that of the same script, and else the
-    /// own.
-    async fn digest_among(
-        &self,
-        graph: &v1::JobGraph,
-        document: &v1::JobDocument,
-        book: &Book,
-        risks: &mut Vec<Problem>,
-    ) -> String {
+    /// The digest of the present revision if that is this graph in the form of an earlier release, and else
+    /// the own. A revision that cannot be read counts as another, which costs at most a restart.
+    async fn digest_among(&self, graph: &v1::JobGraph, book: &Book) -> String {
         let own = digest(graph);
         let present = book.revision(book.target).map(|present| present.shown.digest.clone());
         let Some(present) = present.filter(|present| *present != own) else { return own };
-        let earlier = as_planned_earlier(graph);
-        // Only the text tells an option that was ignored from one that its author has just added.
-        let is_same_script = digest(&earlier) == present
-            || digest(&without_ignored_options(&earlier)) == present
-                && self.is_present_document(document, book).await;
-        if !is_same_script {
-            return own;
-        }
-        let reason = "the job goes on with the plan that it was applied with, which lacks corrections of \
-                      this release: docs/operating/upgrade.md says how it gets them";
-        risks.extend(whole_job("", reason.to_owned()));
-        present
-    }
-
-    /// A revision that cannot be read counts as another, which costs at most a restart.
-    async fn is_present_document(&self, document: &v1::JobDocument, book: &Book) -> bool {
-        let present = self.context.named.declaration(&book.name, book.target).await;
-        present.is_ok_and(|present| present.document == sealing::without_secrets(document))
+        let Ok(stored) = self.context.named.declaration(&book.name, book.target).await else { return own };
+        if digest(&in_form_of(&stored.graph, graph.clone())) == present { present } else { own }
     }
 
     /// With its functions, and its secrets sealed. Those of a stored revision are sealed already.
@@ -357,6 +330,18 @@ impl NamedJobs {
         let (owner, meta) = (Owner::NamedJob { has_standby: self.site.is_some() }, &self.context.meta);
         let graph = if is_stored { graph } else { sealing::sealed(graph, owner, meta.as_ref()).await? };
         with_functions(graph, &self.context).await
+    }
+
+    /// Waits for a change of the job that is under way, at most for [`CHANGE_WAIT`].
+    async fn until_settled(&self, name: &str) {
+        let Some(mut books) = self.context.named.follow(name) else { return };
+        let is_settled =
+            |book: &Arc<Book>| !matches!(book.phase(), Phase::Checking | Phase::Cutting | Phase::Starting);
+        tokio::select! {
+            biased;
+            () = async { drop(books.wait_for(is_settled).await) } => {}
+            () = self.context.clock.sleep(CHANGE_WAIT) => {}
+        }
     }
 
     /// Everything that can be known of a revision without starting it. Adds to its graph what its sinks
@@ -367,20 +352,11 @@ impl NamedJobs {
         graph: &mut v1::JobGraph,
     ) -> Result<Succession, Rejection> {
         let context = &self.context;
-        let too_new = upgrade::problems(graph, context).await;
+        let too_new = feature_level::problems(graph, context);
         if !too_new.is_empty() {
             return Err(too_new.into());
         }
-        if let Some(mut books) = context.named.follow(&graph.name) {
-            let is_settled = |book: &Arc<Book>| {
-                !matches!(book.phase(), Phase::Checking | Phase::Cutting | Phase::Starting)
-            };
-            tokio::select! {
-                biased;
-                () = async { drop(books.wait_for(is_settled).await) } => {}
-                () = context.clock.sleep(CHANGE_WAIT) => {}
-            }
-        }
+        self.until_settled(&graph.name).await;
         let (book, mut revision) = (self.book_of(&graph.name), applied.revision.clone());
         let namesake = context.table.all_live().into_iter().find(|(_, job)| {
             let record = job.record.lock();
@@ -396,6 +372,8 @@ impl NamedJobs {
         }
         let unasked = self.check_name_is_free(&book).await?;
         revision.shown.number = book.next_number();
+        let step_risks =
+            keep_steps_if_asked(&book, &revision, applied.build.is_some(), graph, context).await?;
         let is_of_resource = applied.owner.is_some();
         let mut succession =
             self.succession(&book, (&revision, &mut applied.build), graph, is_of_resource).await?;
@@ -433,7 +411,7 @@ impl NamedJobs {
         }
         let discarded = succession.found.iter().flat_map(|(origin, _)| origin.discarded.clone());
         risks.extend(effects_of_discard(&succession.job, &discarded.collect(), &context.registry));
-        succession.judgement.risks.extend(risks.into_iter().chain(unasked));
+        succession.judgement.risks.extend(risks.into_iter().chain(unasked).chain(step_risks));
         Ok(succession)
     }
 

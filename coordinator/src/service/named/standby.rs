@@ -7,7 +7,6 @@ use weir_proto::v1::{self, TokenRole as Role};
 use super::apply::check_name;
 use super::{NamedJobs, action, to_its_end};
 use crate::access::{Credentials, check_job};
-use crate::job::older_process::{OlderProcess, older_process_now};
 use crate::job::submit::whole_job;
 use crate::named_book::Book;
 use crate::standby::Site;
@@ -52,11 +51,6 @@ impl NamedJobs {
         let (action, service) = (action(Role::Admin, "promote", &request.name), self.clone());
         self.access.admit(&by, &action)?;
         let site = self.site().await?;
-        if let Some(OlderProcess::Active { who, version }) = older_process_now(&self.context).await {
-            return Err(Status::failed_precondition(format!(
-                "{who} has version {version}: finish the upgrade first"
-            )));
-        }
         if request.dry_run {
             return Ok(site.promote(&request, &self.drivers).await);
         }

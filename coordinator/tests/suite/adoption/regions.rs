@@ -24,8 +24,7 @@ async fn attach(served: &Served, id: &str) -> FakeWorker {
 }
 
 async fn attach_with(served: &Served, id: &str, slots: u32) -> FakeWorker {
-    let mut worker =
-        FakeWorker::connect(served, v1::Register { restarts_regions: true, ..register(id, slots) }).await;
+    let mut worker = FakeWorker::connect(served, register(id, slots)).await;
     assert!(matches!(worker.next().await, Some(Order::Registered(_))));
     worker
 }
@@ -240,11 +239,6 @@ async fn whole_job_restarts_where_a_region_cannot_and_the_timeline_says_why() {
     job.workers[1].trigger().await;
     job.fail(1).await;
     job.restarts_whole("savepoint").await;
-
-    let job = Job::settled(&[]).await;
-    let _older = FakeWorker::attach(&job.served, "older", 1).await;
-    job.fail(1).await;
-    job.restarts_whole("older version").await;
 
     let mut job = Job::settled(&[]).await;
     job.workers.pop();

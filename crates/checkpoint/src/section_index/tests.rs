@@ -127,7 +127,7 @@ async fn assert_costs(state_bytes: u64, earlier_bytes: u64, written_bytes_max: u
     // One task with all the state is the worst case for a message, which holds 64 MiB.
     let own = |state: &SubtaskState| OperatorTaskState { uid: "o".into(), state: state.clone() };
     let answer = TaskState { operators: job.last.subtasks().map(own).collect() };
-    let sent = answer.encode_for(true).expect("it keeps the rules");
+    let sent = answer.encode().expect("it keeps the rules");
     assert!((sent.len() as u64) < state_bytes / 1_000_000_000 * 13_000, "{} bytes", sent.len());
     assert!(TaskState::decode(&sent, "answer").expect("it is whole") == answer);
 }

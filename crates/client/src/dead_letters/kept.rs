@@ -37,21 +37,14 @@ impl KeptLetters {
         let file = tempfile::Builder::new().prefix("letters").suffix(".jsonl").tempfile_in(&copy);
         let (mut file, path) = file.context(COPYING)?.keep().context(COPYING)?;
         let (mut job, mut directory, mut count) = (None, String::new(), 0);
-        match client.read_dead_letters(v1::GetJobRequest { job_id: job_id.to_owned() }).await {
-            // An older coordinator knows only the sinks of running jobs.
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                job = Some(jobs::graph(client, job_id).await?);
-            }
-            answer => {
-                let mut pages = jobs::answer(answer)?;
-                while let Some(page) = pages.message().await.map_err(|status| refused(&status))? {
-                    let outline = page.job.map(job_from_proto).transpose();
-                    job = job.or(outline.map_err(|error| anyhow!("{error}"))?);
-                    directory += &page.directory;
-                    count += page.lines.iter().filter(|byte| **byte == b'\n').count() as u64;
-                    file.write_all(&page.lines).context(COPYING)?;
-                }
-            }
+        let request = v1::GetJobRequest { job_id: job_id.to_owned() };
+        let mut pages = jobs::answer(client.read_dead_letters(request).await)?;
+        while let Some(page) = pages.message().await.map_err(|status| refused(&status))? {
+            let outline = page.job.map(job_from_proto).transpose();
+            job = job.or(outline.map_err(|error| anyhow!("{error}"))?);
+            directory += &page.directory;
+            count += page.lines.iter().filter(|byte| **byte == b'\n').count() as u64;
+            file.write_all(&page.lines).context(COPYING)?;
         }
         Ok(KeptLetters { places: Places::find(job, Some(&path))?, directory, count, _copy: copy })
     }

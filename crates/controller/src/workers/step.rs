@@ -14,15 +14,13 @@ use super::WorkerScaling;
 /// Ends the reason of the controller's drains, and so tells them from those of people, which it never undoes.
 /// It is no field, because coordinators of every release store the reason and nothing else.
 const DRAIN_MARK: &str = "[controller-scale-down]";
-/// The whole reason that a controller of 0.2 gives, and looks for in the reasons of others.
-pub(super) const RELEASED_REASON: &str = "the controller removes this worker";
 
 pub(super) fn drain_reason() -> String {
-    format!("{RELEASED_REASON} {DRAIN_MARK}")
+    format!("the controller removes this worker {DRAIN_MARK}")
 }
 
 fn is_own_drain(worker: &WorkerDetails) -> bool {
-    worker.reason.ends_with(DRAIN_MARK) || worker.reason == RELEASED_REASON
+    worker.reason.ends_with(DRAIN_MARK)
 }
 
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use weir_proto::v1::WorkerState::{self, Active, Cordoned, Drained, Draining};
 
-use super::step::{RELEASED_REASON, drain_reason};
+use super::step::drain_reason;
 use super::*;
 
 fn pod(name: &str, state: WorkerState, used: u32) -> WorkerPod {
@@ -56,10 +56,9 @@ fn returning_demand_undoes_a_drain_but_no_cordon_of_a_person() {
 }
 
 #[test]
-fn own_drains_are_known_by_their_mark_or_the_whole_reason_of_a_release() {
+fn own_drains_are_known_by_their_mark() {
     for (reason, is_undone) in [
         ("in other words [controller-scale-down]", true),
-        (RELEASED_REASON, true),
         ("a new disk, before the controller removes this worker", false),
     ] {
         let mut drained = pod("b", Drained, 0);

@@ -15,8 +15,6 @@ const MORE_FLOW: &str = "Faults can only lose or double results that flow.
   If windows wait for the last of several files, and each is later than the one before, set time_ordered on
   the source ('weir.source.time_ordered' = 'true').
   If the job gives its results at the end of its input, pass --results-at-end to judge those alone.";
-const UNPACED: &str = "The old program cannot slow the job down, so it is unknown whether results flowed \
-    between the faults. Pass --results-at-end to judge the final results alone.";
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -29,8 +27,6 @@ pub(super) struct Findings {
     pub(super) asides: Vec<String>,
     /// Whether faults count although no results flow between them.
     pub(super) has_results_at_end: bool,
-    /// Whether the job had to run at full speed, because the old program of an upgrade cannot pace it.
-    pub(super) is_old_release: bool,
     pub(super) sinks: Vec<SinkComparison>,
     /// Empty if the rows were not captured.
     pub(super) published: Vec<Publication>,
@@ -108,9 +104,6 @@ impl Findings {
 
     /// Where results did not flow, so that a fault could not have lost or doubled one.
     fn lack_of_flow(&self, faults: &[Happened]) -> Vec<(Verdict, String)> {
-        if self.is_old_release && !self.has_results_at_end {
-            return vec![(Verdict::Inconclusive, UNPACED.to_owned())];
-        }
         let times_of = |is_wanted: &dyn Fn(&String) -> bool| {
             let wanted = self.published.iter().filter(|rows| is_wanted(&rows.sink));
             Vec::from_iter(wanted.map(|rows| self.at_ms(rows.at_unix_us)))
@@ -278,14 +271,6 @@ mod tests {
             assert_eq!(report.verdict, Verdict::Inconclusive);
             assert!(report.reasons[0].contains(gap), "{:?}", report.reasons);
             assert_eq!(report_of_flow(&sinks, true).verdict, Verdict::Right);
-        }
-    }
-
-    #[test]
-    fn job_that_an_old_release_cannot_pace_is_right_only_by_its_final_results() {
-        for (has_results_at_end, verdict) in [(false, Verdict::Inconclusive), (true, Verdict::Right)] {
-            let findings = Findings { is_old_release: true, has_results_at_end, ..Findings::default() };
-            assert_eq!(report_with(findings, vec![sink(Compared::Same, 5)], 1).verdict, verdict);
         }
     }
 

@@ -38,8 +38,6 @@ const ORDER_AGAIN: Duration = Duration::from_secs(3);
 /// What is known of the job before it runs.
 pub(super) struct Shape {
     pub(super) is_paced: bool,
-    /// As [`Findings::is_old_release`].
-    pub(super) is_old_release: bool,
     pub(super) has_results_at_end: bool,
     /// Each upgrade of a node is a further fault.
     pub(super) upgraded_nodes: usize,
@@ -304,7 +302,6 @@ impl Subject for Runs<'_> {
             notes: treatments(&lock(&self.rehearsal)),
             asides: self.shape.asides.clone(),
             has_results_at_end: self.shape.has_results_at_end,
-            is_old_release: self.shape.is_old_release,
             failed_orders: lock(&self.failed_orders).clone(),
             ..found
         });
@@ -334,7 +331,7 @@ impl Subject for Runs<'_> {
             _ if kind == Kind::RescaleJob && self.shape.parallelisms.len() < 2 => {
                 Some("the job allows only one parallelism")
             }
-            Need::NamedJob => (!self.shape.is_paced).then_some("needs `weir chaos`, also in an old program"),
+            Need::NamedJob => (!self.shape.is_paced).then_some("needs `weir chaos`"),
             Need::Store => Some("the test keeps its checkpoints in a local directory"),
             _ => Some("the test never disturbs your servers"),
         }

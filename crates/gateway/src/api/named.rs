@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tonic::Request;
-use weir_client::named::rebuild::{send_apply, send_rollback};
 use weir_proto::v1;
 
 use crate::error::{ApiError, Result};
@@ -114,7 +112,7 @@ pub(super) async fn apply(call: Call, wanted: Declaration) -> Result<Json<v1::Ap
         keep_cut_ms: wanted.keep_cut_ms,
         ..Default::default()
     };
-    Ok(Json(send_apply(call.cluster.named()?, Request::new(request)).await?.into_inner()))
+    Ok(Json(call.cluster.named()?.apply_job(request).await?.into_inner()))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -155,7 +153,7 @@ pub(super) async fn rollback(call: Call, wanted: Rollback) -> Result<Json<v1::Ap
         since_unix_ms: wanted.since_unix_ms,
         keep_rows: wanted.keep_rows,
     };
-    Ok(Json(send_rollback(call.cluster.named()?, Request::new(request)).await?.into_inner()))
+    Ok(Json(call.cluster.named()?.rollback_job(request).await?.into_inner()))
 }
 
 #[derive(Deserialize, JsonSchema)]

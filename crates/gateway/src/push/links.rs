@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use weir_proto::v1::push_answer::Outcome;
 use weir_proto::v1::push_call::Request;
 use weir_proto::v1::push_service_client::PushServiceClient;
@@ -61,7 +61,6 @@ impl Link {
         tokio::spawn(async move {
             let failure = match exchange(channel, queued, &calls).await {
                 Ok(()) => Status::unavailable("the worker has stopped"),
-                Err(status) if status.code() == Code::Unimplemented => status,
                 // Other codes could pass for a refusal, which says that no row was taken.
                 Err(status) => Status::unavailable(weir_proto::net::reason(&status)),
             };

@@ -191,7 +191,7 @@ impl Push<'_> {
             match failure.code() {
                 Code::NotFound if self.has_reached_source => {}
                 Code::NotFound => self.stage = Stage::NotTaken("the job's source does not run".to_owned()),
-                Code::InvalidArgument | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented => {
+                Code::InvalidArgument | Code::OutOfRange | Code::ResourceExhausted => {
                     return Err(failure.into());
                 }
                 _ if self.wants_reply => {}

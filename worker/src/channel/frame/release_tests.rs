@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::*;
 
-const RELEASE_BEFORE: &str = "2fb78d2a";
+const RELEASE_BEFORE: &str = "87fd1cb7";
 /// What it adds to the credit of each frame.
 const ELEMENT_BYTES_BEFORE: usize = 64;
 

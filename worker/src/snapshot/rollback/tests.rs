@@ -201,7 +201,8 @@ async fn point_stands_for_the_rows_in_memory_and_not_for_those_on_disk() {
     table.open().load(&keys.expect("one column")).expect("the store is there");
     let snapshot = snapshot_of(table.open().freeze().expect("it is copied"));
     let directory = tempfile::tempdir().expect("a directory");
-    let writer = writer_in(directory.path());
+    // Without the hash of its plan, an operator's rows are written plain.
+    let writer = writer_in(directory.path()).with_plans(Default::default());
     writer.ordered(CheckpointId(1), TriggerOrder::default());
     let written = writer.write(snapshot, &Mutex::default()).await.expect("it goes on").expect("it is stored");
     let all = &written.state.operators[0].state.tables[0].sections;

@@ -227,12 +227,10 @@ impl Job {
             savepoint_directory: savepoint.to_owned(),
             after_barrier: after.into(),
             base_checkpoint_id: 0,
-            may_be_native: true,
-            may_hold_changes: true,
-            may_be_packed: true,
             inline_bytes_max: 0,
             checks_objects: false,
             is_aligned: self.is_aligned,
+            ..Default::default()
         };
         cluster.order_all(Order::TriggerCheckpoint(order)).await;
         checkpoint_id

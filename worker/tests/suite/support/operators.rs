@@ -2,7 +2,7 @@
 //! emits a row -1 for each listening time of its source. `aligned_splits` emits its rows and pauses splits
 //! that are far ahead of others. `times` makes watermarks of its rows, which are a thousand times higher in
 //! subtask 0. `last_time` emits its rows, and the last watermark before the end. `totals` emits the count of
-//! each key at the last watermark, and needs no restored rows before it. `large_keys` fails with their size.
+//! each key at the last watermark, and needs no restored rows before it.
 //! All other kinds are those of the product.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, KeyGroup, SplitIndex};
 use weir_graph::PlannedOperator;
 use weir_operator_api::capability::{LazyRestore, Request, SplitTracker};
-use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result, SplitEvent};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result, SplitEvent};
 use weir_state::{FrozenPiece, FrozenTable, StateTable};
 
 use super::connectors::schema;
@@ -35,9 +35,6 @@ pub fn create(planned: &PlannedOperator, context: OperatorContext) -> Result<Box
         "aligned_splits" => Ok(Box::new(AlignedSplits::default())),
         "times" => Ok(Box::new(Times { unit: if context.subtask.0 == 0 { 1000 } else { 1 } })),
         "last_time" => Ok(Box::new(LastTime(EventTime::MIN))),
-        "large_keys" => {
-            Err(OperatorError::internal(format!("above {} bytes", context.stores.sizes().large_key_bytes)))
-        }
         _ => weir_operators::create(planned, context),
     }
 }
