@@ -33,18 +33,6 @@ pub(super) fn hash(secret: &str) -> TokenHash {
     TokenHash(ring::digest::digest(&ring::digest::SHA256, secret.as_bytes()).as_ref().to_vec())
 }
 
-/// Whether a name matches a pattern in which `*` stands for any text.
-pub(super) fn is_match(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(mut rest) = name.strip_prefix(parts.next().unwrap_or_default()) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
-    for part in parts {
-        let Some((_, after)) = rest.split_once(part) else { return false };
-        rest = after;
-    }
-    rest.ends_with(last)
-}
-
 /// The stored form too. Numbers of fields are never used again for something else.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct TokenBook {
@@ -204,18 +192,6 @@ mod tests {
         let names = ["a", "", "a b", GIVEN_NAME, &"n".repeat(65)].map(|name| request(name, Role::Viewer, 0));
         for wrong in names.into_iter().chain([confined, request("b", Role::Unspecified, 0)]) {
             assert!(book.add(wrong.clone(), hash("b"), 0).is_err(), "{wrong:?}");
-        }
-    }
-
-    #[test]
-    fn star_stands_for_any_text() {
-        for (pattern, name) in
-            [("a", "a"), ("*", ""), ("fraud-*", "fraud-eu"), ("a*b*c", "abbc"), ("*a", "aa")]
-        {
-            assert!(is_match(pattern, name), "{pattern} {name}");
-        }
-        for (pattern, name) in [("a", "ab"), ("a*a", "a"), ("fraud-*", "x-fraud-"), ("a*b*b", "ab")] {
-            assert!(!is_match(pattern, name), "{pattern} {name}");
         }
     }
 }

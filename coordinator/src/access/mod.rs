@@ -14,13 +14,14 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tonic::{Request, Status};
-use weir_core::Clock;
 use weir_core::error::report;
+use weir_core::wildcard::STAR;
+use weir_core::{Clock, hex};
 use weir_proto::peer::Peer;
 use weir_proto::v1::{self, TokenRole as Role};
 
 pub(crate) use self::audit::AuditLog;
-use self::book::{TokenBook, TokenHash, hash, is_match};
+use self::book::{TokenBook, TokenHash, hash};
 use crate::error::CoordinatorError;
 use crate::meta::{ClusterValue, MetaLog};
 
@@ -96,7 +97,7 @@ fn includes(role: Role, needed: Role) -> bool {
 ///
 /// **Errors**: why not.
 pub(crate) fn check_job(caller: &v1::Caller, name: &str) -> Result<(), String> {
-    match caller.jobs.is_empty() || is_match(&caller.jobs, name) {
+    match caller.jobs.is_empty() || STAR.matches(&caller.jobs, name) {
         true => Ok(()),
         false => {
             Err(format!("the token '{}' is only for jobs whose names match '{}'", caller.name, caller.jobs))
@@ -241,7 +242,7 @@ impl Access {
     ) -> Result<v1::CreateTokenResponse, Status> {
         let mut random = [0; 32];
         getrandom::fill(&mut random).map_err(|error| Status::internal(report(&error)))?;
-        let secret = random.iter().fold("weir_".to_owned(), |text, byte| format!("{text}{byte:02x}"));
+        let secret = format!("weir_{}", hex::encode(random));
         let token = self.change(by, |book, now| book.add(request, hash(&secret), now)).await?;
         Ok(v1::CreateTokenResponse { token: Some(token), secret })
     }

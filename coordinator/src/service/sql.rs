@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use tonic::{Code, Status};
-use weir_core::Problem;
 use weir_core::error::report;
+use weir_core::{Problem, hex};
 use weir_graph::Catalog;
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_proto::{convert, v1};
@@ -298,7 +298,7 @@ fn identity(request: &v1::SubmitSqlRequest) -> String {
 /// The key of a request's change of the catalog, if the request has one.
 fn change_key(request: &v1::SubmitSqlRequest) -> Option<String> {
     let digest = || ring::digest::digest(&ring::digest::SHA256, identity(request).as_bytes());
-    (!request.key.is_empty()).then(|| digest().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    (!request.key.is_empty()).then(|| hex::encode(digest()))
 }
 
 fn drawn_key() -> Result<String, Status> {

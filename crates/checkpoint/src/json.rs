@@ -199,26 +199,14 @@ pub(crate) mod hex128 {
 pub(crate) mod hex_bytes {
     use super::*;
     use bytes::Bytes;
-
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    use weir_core::hex;
 
     pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut text = String::with_capacity(2 * bytes.len());
-        for byte in bytes {
-            text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-            text.push(char::from(DIGITS[usize::from(byte & 15)]));
-        }
-        serializer.serialize_str(&text)
+        serializer.serialize_str(&hex::encode(bytes))
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let digit = |digit: u8| DIGITS.iter().position(|known| *known == digit);
-        let byte = |pair: &[u8]| match pair {
-            [high, low] => Some((digit(*high)? * 16 + digit(*low)?) as u8),
-            _ => None,
-        };
-        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
+        let bytes = hex::decode(String::deserialize(deserializer)?);
         bytes.map(Bytes::from).ok_or_else(|| de::Error::custom("expected pairs of hexadecimal digits"))
     }
 }

@@ -1,6 +1,8 @@
 //! Names with `*` for any text and `?` for any one character (pure): of topics, and of subjects in a schema
 //! registry.
 
+use weir_core::wildcard::STAR_AND_QUESTION_MARK;
+
 /// Whether other names than itself can fit it.
 pub fn is_pattern(name: &str) -> bool {
     name.contains(['*', '?'])
@@ -8,26 +10,7 @@ pub fn is_pattern(name: &str) -> bool {
 
 /// Whether a name fits a pattern.
 pub fn matches(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(mut left) = parts.next().and_then(|first| after(first, name)) else { return false };
-    let Some(last) = parts.next_back() else { return left.is_empty() };
-    for part in parts {
-        let Some(rest) = endings(left).find_map(|ending| after(part, ending)) else { return false };
-        left = rest;
-    }
-    endings(left).any(|ending| after(last, ending) == Some(""))
-}
-
-/// What is left of a text that begins with this part of a pattern.
-fn after<'t>(part: &str, text: &'t str) -> Option<&'t str> {
-    let mut rest = text.chars();
-    let fits = part.chars().all(|wanted| rest.next().is_some_and(|found| wanted == '?' || wanted == found));
-    fits.then_some(rest.as_str())
-}
-
-/// From the whole text to the empty one.
-fn endings(text: &str) -> impl Iterator<Item = &str> {
-    text.char_indices().map(|(at, _)| &text[at..]).chain([""])
+    STAR_AND_QUESTION_MARK.matches(pattern, name)
 }
 
 #[cfg(test)]

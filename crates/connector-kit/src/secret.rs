@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use weir_core::wildcard::STAR;
+
 /// The environment variable that lists the secrets that jobs may use.
 const ALLOWED: &str = "WEIR_JOB_SECRETS";
 /// What jobs may use when it is not set: all variables but [`OWN`], and the files that Docker and Kubernetes
@@ -133,20 +135,13 @@ fn check(reference: &str, list: &str) -> Result<(), String> {
     {
         return Err("write the whole path, from / on and without '..'".to_owned());
     }
-    if patterns.iter().any(|pattern| matches(pattern, reference)) {
+    if patterns.iter().any(|pattern| STAR.matches_path(pattern, reference)) {
         return Ok(());
     }
     Err(format!(
         "jobs may use {list} here: whoever runs this process can add it to {ALLOWED} in its environment",
         list = if patterns.is_empty() { "no secrets".to_owned() } else { patterns.join(",") }
     ))
-}
-
-fn matches(pattern: &str, text: &str) -> bool {
-    let Some((before, after)) = pattern.split_once('*') else { return pattern == text };
-    let Some(rest) = text.strip_prefix(before) else { return false };
-    let name_end = rest.find('/').unwrap_or(rest.len());
-    (0..=name_end).filter(|end| rest.is_char_boundary(*end)).any(|end| matches(after, &rest[end..]))
 }
 
 #[cfg(test)]
@@ -171,6 +166,11 @@ mod tests {
             ("env:SLACK,file:/etc/weir/*/key", "env:SLACK_2", false),
             ("env:SLACK,file:/etc/weir/*/key", "file:/etc/weir/eu/key", true),
             ("env:SLACK,file:/etc/weir/*/key", "file:/etc/weir/eu/west/key", false),
+            ("file:/etc/weir/**", "file:/etc/weir/eu/key", false),
+            ("file:/etc/weir/**/key", "file:/etc/weir/key", false),
+            ("env:SLACK_?", "env:SLACK_2", false),
+            ("env:SLACK_[12]", "env:SLACK_2", false),
+            ("env:{SLACK}", "env:SLACK", false),
             ("", "env:KAFKA_PASSWORD", false),
         ] {
             let checked = refuse_own(reference).and_then(|()| check(reference, list));

@@ -2,6 +2,7 @@
 //! are settings are left to the connector, which judges them when a job is planned.
 
 use weir_core::settings::nearest;
+use weir_core::wildcard::STAR;
 
 use crate::Takes::{Boolean, Choice, Duration, Ignored, Refused, Text};
 use crate::{
@@ -196,10 +197,7 @@ fn known(table: &SqlTable<'_>) -> Result<Vec<Known>> {
 
 /// Whether a key is a name, in which a `*` stands for any text.
 pub fn matches(name: &str, key: &str) -> bool {
-    match name.split_once('*') {
-        Some((before, after)) => key.strip_prefix(before).is_some_and(|rest| rest.ends_with(after)),
-        None => name == key,
-    }
+    STAR.matches(name, key)
 }
 
 fn unknown(table: &SqlTable<'_>, key: &str, known: &[Known]) -> SqlProblem {

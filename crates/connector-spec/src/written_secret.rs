@@ -10,6 +10,7 @@ use std::sync::{PoisonError, RwLock};
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
+use weir_core::hex;
 
 /// What the name of a carrying reference begins with. The secret follows in hexadecimal digits.
 pub const CARRIED: &str = "WEIR_WRITTEN_";
@@ -78,7 +79,7 @@ fn of_jaas(text: &str) -> Vec<Range<usize>> {
 pub fn carried(key: &str, value: &str) -> String {
     let mut text = value.to_owned();
     for part in written(key, value).into_iter().rev() {
-        text.replace_range(part.clone(), &format!("${{env:{CARRIED}{}}}", hex(value[part].as_bytes())));
+        text.replace_range(part.clone(), &format!("${{env:{CARRIED}{}}}", hex::encode(&value[part])));
     }
     text
 }
@@ -101,12 +102,12 @@ pub fn hidden(text: &str) -> String {
 /// A text with sealed references for its carrying ones. They are equal for equal secrets within one `scope`.
 pub fn sealed(text: &str, key: &[u8], scope: &[u8]) -> String {
     replaced(text, CARRIED, |digits| {
-        format!("{SEALED}{}", hex(&seal(digits, key, scope).unwrap_or_default()))
+        format!("{SEALED}{}", hex::encode(seal(digits, key, scope).unwrap_or_default()))
     })
 }
 
 fn seal(digits: &str, key: &[u8], scope: &[u8]) -> Option<Vec<u8>> {
-    let mut bytes = unhex(digits)?;
+    let mut bytes = hex::decode(digits)?;
     let drawn = derived(derived(derived(key, b"nonce").as_ref(), scope).as_ref(), &bytes);
     let nonce = &drawn.as_ref()[..NONCE_LEN];
     // UTF-8 has no such byte.
@@ -117,7 +118,7 @@ fn seal(digits: &str, key: &[u8], scope: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn unseal(digits: &str, key: &[u8]) -> Option<Vec<u8>> {
-    let mut bytes = unhex(digits)?;
+    let mut bytes = hex::decode(digits)?;
     let (nonce, rest) = bytes.split_at_mut_checked(NONCE_LEN)?;
     let once = Nonce::try_assume_unique_for_key(nonce).ok()?;
     let padded = cipher(key)?.open_in_place(once, Aad::empty(), rest).ok()?;
@@ -131,7 +132,7 @@ pub fn open(reference: &str) -> Option<Result<String, String>> {
     let name = reference.strip_prefix("env:")?;
     let bytes = match name.strip_prefix(SEALED) {
         Some(digits) => keys().iter().find_map(|key| unseal(digits, key)),
-        None => unhex(name.strip_prefix(CARRIED)?),
+        None => hex::decode(name.strip_prefix(CARRIED)?),
     };
     Some(bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
         format!(
@@ -160,14 +161,6 @@ fn derived(key: &[u8], purpose: &[u8]) -> hmac::Tag {
 
 fn cipher(key: &[u8]) -> Option<LessSafeKey> {
     UnboundKey::new(&CHACHA20_POLY1305, derived(key, b"cipher").as_ref()).ok().map(LessSafeKey::new)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(digits: &str) -> Option<Vec<u8>> {
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
 }
 
 #[cfg(test)]

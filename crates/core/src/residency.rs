@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use crate::address::{host_of, is_within, network, number};
 use crate::buckets::Cloud;
+use crate::wildcard::STAR;
 
 /// Ends every refusal, and names its page in `docs/errors`.
 const CODE: &str = "residency";
@@ -178,16 +179,13 @@ impl Entry {
     }
 
     fn allows(&self, destination: &Destination) -> bool {
-        let has_name = |listed: &str, name: &str| {
-            listed.strip_suffix('*').map_or(listed == name, |start| name.starts_with(start))
-        };
         match (self, destination) {
             (Entry::Servers(hosts), Destination::Server(endpoint)) => hosts.contains(endpoint),
             (Entry::Buckets(Cloud::S3, listed, hosts), Destination::Bucket(name, endpoint)) => {
-                hosts.contains(endpoint) && has_name(listed, name)
+                hosts.contains(endpoint) && STAR.matches(listed, name)
             }
             (Entry::Buckets(cloud, listed, hosts), Destination::CloudBucket(its, name, endpoint)) => {
-                cloud == its && hosts.contains(endpoint) && has_name(listed, name)
+                cloud == its && hosts.contains(endpoint) && STAR.matches(listed, name)
             }
             (Entry::Kind(listed), Destination::Kind(kind)) => listed == kind,
             _ => false,

@@ -7,6 +7,7 @@ use std::io::Read;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use weir_core::hex;
 use weir_operator_api::{OperatorError, Result};
 use weir_s3::address::is_bucket;
 
@@ -17,8 +18,7 @@ use crate::storage::{self, MODEL_BYTES_MAX};
 const EMBEDDED_BYTES_MAX: usize = 1 << 20;
 
 fn sha256(bytes: &[u8]) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(ring::digest::digest(&ring::digest::SHA256, bytes))
 }
 
 /// Says how to find these bytes, which were read from the path of the settings.

@@ -1,7 +1,7 @@
 //! Bad records: rows that cannot be processed. They go to the dead-letter output and are never dropped
 //! silently.
 
-use weir_core::SourceRecord;
+use weir_core::{SourceRecord, hex};
 
 use crate::equal_items::source_and_reason;
 
@@ -62,17 +62,7 @@ impl BadRecord {
     pub fn original_text(bytes: &[u8]) -> String {
         match std::str::from_utf8(bytes) {
             Ok(text) if !is_marked(text) && !is_beginning(text) => text.to_owned(),
-            _ => {
-                let mut text = String::with_capacity(HEX_MARK.len() + 2 * bytes.len());
-                text.push_str(HEX_MARK);
-                for byte in bytes {
-                    text.extend(
-                        [byte >> 4, byte & 15]
-                            .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])),
-                    );
-                }
-                text
-            }
+            _ => format!("{HEX_MARK}{}", hex::encode(bytes)),
         }
     }
 
@@ -91,8 +81,7 @@ impl BadRecord {
         if !is_marked(text) {
             return (!is_beginning(text)).then(|| text.as_bytes().to_vec());
         }
-        let digits = text.as_bytes()[HEX_MARK.len()..].chunks(2);
-        digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
+        hex::decode(&text[HEX_MARK.len()..])
     }
 }
 

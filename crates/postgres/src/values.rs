@@ -16,6 +16,7 @@ use arrow_array::{
 use arrow_buffer::{NullBuffer, NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
 use chrono::NaiveDate;
+use weir_core::hex;
 
 use crate::{FIRST_TIMESTAMP, LAST_TIMESTAMP, LocalTimes, Shift};
 
@@ -383,10 +384,7 @@ impl Column for Strings {
             let text = if self.content == Content::TrimmedText { text.trim_end_matches(' ') } else { text };
             self.bytes.extend_from_slice(text.as_bytes());
         } else {
-            for pair in text.strip_prefix(b"\\x")?.chunks(2) {
-                let digit = |index: usize| char::from(*pair.get(index)?).to_digit(16);
-                self.bytes.push((digit(0)? * 16 + digit(1)?) as u8);
-            }
+            self.bytes.extend_from_slice(&hex::decode(text.strip_prefix(b"\\x")?)?);
         }
         self.ends.push(self.bytes.len())
     }

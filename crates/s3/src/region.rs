@@ -11,6 +11,7 @@ use object_store::client::{
 };
 use parking_lot::Mutex;
 use reqwest::{Method, StatusCode};
+use weir_core::hex;
 use weir_core::residency::{self, Destination, Endpoint};
 
 /// The region of a process that names none.
@@ -109,7 +110,7 @@ impl RegionFinder {
         let keys = keys.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         // The keys may have been renewed since the first signature.
         request.headers_mut().remove(TOKEN_HEADER);
-        let digest = request.headers().get("x-amz-content-sha256").and_then(|hex| from_hex(hex.as_bytes()));
+        let digest = request.headers().get("x-amz-content-sha256").and_then(hex::decode);
         AwsAuthorizer::new(&keys, "s3", region).authorize(&mut request, digest.as_deref());
         self.http.execute(request).await
     }
@@ -133,10 +134,6 @@ impl HttpService for RegionFinder {
 /// It becomes part of a host, so nothing else is taken.
 fn region_in(answer: &HttpResponse) -> Option<String> {
     answer.headers().get(REGION_HEADER)?.to_str().ok().filter(|text| is_region(text)).map(str::to_owned)
-}
-
-fn from_hex(hex: &[u8]) -> Option<Vec<u8>> {
-    hex.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 fn failure(reason: String) -> HttpError {

@@ -13,6 +13,7 @@ use arrow_array::{Array, ArrowPrimitiveType};
 use arrow_buffer::NullBuffer;
 use arrow_schema::DataType;
 use chrono::{Datelike, NaiveDate};
+use weir_core::hex;
 use weir_postgres::{FIRST_TIMESTAMP, LAST_TIMESTAMP, Shift};
 
 use crate::piece::{NULL, escape};
@@ -352,8 +353,7 @@ fn time(us: i64, out: &mut Vec<u8>) -> Checked {
 /// Prints bytes as PostgreSQL does.
 pub fn hexadecimal(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\\x");
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    out.extend(digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]));
+    hex::append(bytes, out);
 }
 
 /// Whether a column holds a printed value.

@@ -13,6 +13,7 @@ use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, SslOpts, Value};
 use weir_connector_spec::time_zone::TimeZone;
+use weir_core::hex;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{Server, SslMode, TableName, UNREACHABLE, refused, refused_login, unreachable};
 
@@ -300,8 +301,7 @@ fn values(parameters: Vec<Parameter<'_>>) -> Result<Vec<Value>> {
 
 /// The bytes that [`print_value`] has printed in hexadecimal.
 pub fn bytes(printed: &str) -> Option<Vec<u8>> {
-    let pairs = printed.strip_prefix("\\x")?.as_bytes().chunks(2);
-    pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
+    hex::decode(printed.strip_prefix("\\x")?)
 }
 
 /// Prints a row of a prepared statement.

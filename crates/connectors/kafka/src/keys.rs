@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow_array::{Array, RecordBatch, make_array};
 use arrow_schema::{FieldRef, Schema, SchemaRef};
-use weir_core::{Settings, Value};
+use weir_core::{Settings, Value, hex};
 use weir_formats::messages::{EncodeMessages, Messages, WriteFormat};
 use weir_operator_api::Result;
 use weir_operator_api::json_rows::write_value;
@@ -168,13 +168,7 @@ pub fn write_bytes(column: &TextColumn, row: usize, out: &mut Vec<u8>) {
 /// The bytes that [`weir_operator_api::BadRecord::original_text`] has written in hexadecimal; `None` for
 /// other text.
 pub fn marked_bytes(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix("\\x")?.as_bytes();
-    let (pairs @ [_, ..], []) = digits.as_chunks::<2>() else { return None };
-    let byte = |pair: &[u8; 2]| {
-        let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
-        u8::try_from(high? * 16 + low?).ok()
-    };
-    pairs.iter().map(byte).collect()
+    hex::decode(text.strip_prefix("\\x")?).filter(|bytes| !bytes.is_empty())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error, OptsBuilder, Value};
 use weir_connector_jdbc::mysql_client::{failure, open};
+use weir_core::hex;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{REFUSED, unreachable};
 
@@ -183,7 +184,7 @@ impl<'a> Comparer<'a> {
 
 /// A text in SQL, in a form that needs no escapes.
 pub fn literal(text: &str) -> String {
-    text.bytes().fold("_utf8mb4 x'".to_owned(), |sql, byte| sql + &format!("{byte:02x}")) + "'"
+    format!("_utf8mb4 x'{}'", hex::encode(text))
 }
 
 pub fn quote(name: &str) -> String {

@@ -15,6 +15,7 @@ use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::digest;
 use sha2::Sha224;
+use weir_core::hex;
 
 use super::Takes::{Any, Long, Text};
 use super::call::Call;
@@ -62,7 +63,7 @@ pub(super) const KERNELS: &[Kernel] = &[
         call.give::<Int32Type>(|row| Ok(Some((numbers.at(row) ^ (numbers.at(row) >> 32)) as i32)))
     }),
     Kernel("sql_hex", &[Any], Gives::Text, Nulls::Strict, |call| {
-        of_bytes(call, &|bytes, out| hex(bytes, b"0123456789ABCDEF", out))
+        of_bytes(call, &|bytes, out| out.push_str(&hex::encode_upper(bytes)))
     }),
     Kernel("sql_unhex", &[Text], BYTES, Nulls::Also, |call| {
         let texts = call.text(0);
@@ -125,32 +126,24 @@ fn of_bytes(call: &Call, write: &dyn Fn(&[u8], &mut String)) -> Result<ArrayRef>
     })
 }
 
-fn hex(bytes: &[u8], digits: &[u8; 16], out: &mut String) {
-    for byte in bytes {
-        out.extend([byte >> 4, byte & 15].map(|half| char::from(digits[usize::from(half)])));
-    }
-}
-
 /// As in Flink, a first digit without a partner becomes a zero byte.
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> =
-        text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
-    Some(
-        digits
-            .rchunks(2)
-            .rev()
-            .map(|pair| if let [high, low] = pair { high << 4 | low } else { 0 })
-            .collect(),
-    )
+    let (single, pairs) = text.as_bytes().split_at(text.len() % 2);
+    let mut bytes = hex::decode(pairs)?;
+    match single {
+        [] => {}
+        [digit] if digit.is_ascii_hexdigit() => bytes.insert(0, 0),
+        _ => return None,
+    }
+    Some(bytes)
 }
 
 fn hash(call: &Call) -> Result<ArrayRef> {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let (values, names) = (arrow_cast::cast(&call.column(0)?, &DataType::Binary)?, call.text(1));
     let values = values.as_binary::<i32>();
     call.give_texts(|row, out| {
         let bytes = values.value(row);
-        let mut write = |hash: &[u8]| hex(hash, DIGITS, out);
+        let mut write = |hash: &[u8]| out.push_str(&hex::encode(hash));
         match names.at(row) {
             "MD5" => write(&Md5::digest(bytes)),
             "SHA1" => write(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref()),

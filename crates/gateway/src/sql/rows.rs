@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weir_client::results::shown;
+use weir_core::hex;
 use weir_graph::time_zone::TimeZone;
 use weir_proto::v1;
 use weir_sql::{Column, SqlType};
@@ -102,9 +103,7 @@ fn typed(sent: &Value, of: &SqlType) -> Value {
         (Value::String(text), Timestamp(_), _) => json!(with_whole_year(text.trim_end_matches('Z'))),
         (Value::String(text), Date | TimestampLtz(_), _) => json!(with_whole_year(text)),
         (Value::String(text), Bytes | Bitmap, _) => {
-            let bytes = (0..text.len() / 2)
-                .filter_map(|at| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok());
-            json!(base64::engine::general_purpose::STANDARD.encode(bytes.collect::<Vec<_>>()))
+            json!(base64::engine::general_purpose::STANDARD.encode(hex::decode(text).unwrap_or_default()))
         }
         // serde_json may read the last digit of a fraction wrongly.
         (Value::String(text), Float | Double, _) => text

@@ -14,6 +14,7 @@ use arrow_select::concat::concat_batches;
 use serde_json::Value as Json;
 use weir_core::batch::{CHANGE_COLUMN, is_changing};
 use weir_core::data_type::map_value;
+use weir_core::hex;
 use weir_core::{ChangeKind, Value};
 use weir_formats::json::Decoder;
 use weir_formats::{Decode, DecodePosition};
@@ -284,8 +285,5 @@ fn with_bytes(values: &ArrayRef, data_type: &DataType) -> anyhow::Result<ArrayRe
 }
 
 fn from_hex(text: &str) -> anyhow::Result<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| Some((digit(pair.first()?)? * 16 + digit(pair.get(1)?)?) as u8);
-    let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
-    bytes.with_context(|| format!("BYTES are hexadecimal, like \"0aff\", and not {text:?}"))
+    hex::decode(text).with_context(|| format!("BYTES are hexadecimal, like \"0aff\", and not {text:?}"))
 }

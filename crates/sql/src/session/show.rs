@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use weir_connector_spec::PartitionTransform;
+use weir_core::wildcard::SQL_LIKE;
 
 use super::{Session, Step};
 use crate::catalog::namespace::Database;
@@ -153,17 +154,7 @@ impl Session {
 
 /// SQL's `LIKE`, in any case.
 pub(super) fn is_like(name: &str, pattern: &str) -> bool {
-    let name: Vec<char> = name.to_lowercase().chars().collect();
-    // Which beginnings of the name, by their lengths, match the pattern so far.
-    let mut matched: Vec<bool> = (0..=name.len()).map(|length| length == 0).collect();
-    for wanted in pattern.to_lowercase().chars() {
-        let fits = |length: usize| match wanted {
-            '%' => matched[..=length].contains(&true),
-            _ => length > 0 && matched[length - 1] && (wanted == '_' || wanted == name[length - 1]),
-        };
-        matched = (0..=name.len()).map(fits).collect();
-    }
-    matched[name.len()]
+    SQL_LIKE.matches(&pattern.to_lowercase(), &name.to_lowercase())
 }
 
 pub(super) fn name_of(name: &str) -> String {

@@ -9,6 +9,7 @@ use chrono::DateTime;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
 use weir_core::error::report;
+use weir_core::hex;
 use weir_operator_api::{OperatorError, Result};
 use weir_s3::{RequestLimits, S3Environment, S3Options};
 
@@ -104,19 +105,15 @@ fn signed_url(keys: &AwsKeys, region: &str, unix_seconds: i64) -> String {
         encoded(&format!("{}/{scope}", keys.id)),
         session.unwrap_or_default(),
     );
-    let hash = |text: &str| hex(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
+    let hash = |text: &str| hex::encode(digest::digest(&digest::SHA256, text.as_bytes()));
     let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hash(""));
     let to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hash(&request));
     let sign = |key: Vec<u8>, text: &str| {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
     };
     let key = scope.split('/').fold(format!("AWS4{}", keys.secret).into_bytes(), sign);
-    let (signature, version) = (hex(&sign(key, &to_sign)), env!("CARGO_PKG_VERSION"));
+    let (signature, version) = (hex::encode(sign(key, &to_sign)), env!("CARGO_PKG_VERSION"));
     format!("https://{host}/?{query}&X-Amz-Signature={signature}&User-Agent=weir%2F{version}")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
