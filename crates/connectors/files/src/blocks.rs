@@ -8,9 +8,11 @@
 //! split ..10  reads lines 1 and 2 (2 starts at 8, before 10)
 //! split 10..  begins after the first newline at or after byte 9: line 3
 //! ```
+//! Offsets count bytes of text, after decompression and transcoding.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
+use encoding_rs::{Encoding, UTF_8};
 use tokio::task::JoinHandle;
 use weir_formats::csv::CsvSyntax;
 use weir_formats::json::values::{before_value, last_value_end};
@@ -19,6 +21,7 @@ use weir_operator_api::bad_record::BEGINNING_BYTES_MAX;
 use weir_operator_api::{OperatorError, Result};
 
 use crate::compression::Compression;
+use crate::encoding::{MARK_BYTES_MAX, Transcoding, as_utf8, foreign_encoding};
 use crate::enumerate::FilePiece;
 use crate::input::{Input, InputFile, Reading};
 use crate::layout::{FRONT_BYTES, Layout, Sniffer, replace_returns};
@@ -52,6 +55,8 @@ pub struct BlockOptions {
     pub input: Input,
     /// How the file is compressed.
     pub compression: Compression,
+    /// Its encoding, unless it has a byte order mark; `None` if it is no text.
+    pub encoding: Option<&'static Encoding>,
     /// Where records end.
     pub framing: Framing,
     /// Whether the file starts with a header. Splits in the middle of the file read it too.
@@ -70,6 +75,11 @@ impl BlockOptions {
         let header = if self.has_header { self.line_bytes_max } else { 0 };
         if self.sniffer.is_some() { header.max(FRONT_BYTES) } else { header }
     }
+
+    /// Whether the setting names another encoding than UTF-8.
+    fn declares_foreign_encoding(&self) -> bool {
+        self.encoding.is_some_and(|encoding| encoding != UTF_8)
+    }
 }
 
 /// Whole records of a split, in order.
@@ -77,10 +87,12 @@ impl BlockOptions {
 pub struct TextBlock {
     /// The records. Only the last one of the file may have no line end.
     pub bytes: Vec<u8>,
-    /// Offset of the first byte in the (decompressed) file.
+    /// Offset of the first byte in the file.
     pub offset: u64,
     /// Size of the file when it was opened.
     pub size_bytes: u64,
+    /// The encoding from which the file is transcoded.
+    pub encoding: Option<&'static Encoding>,
     /// The beginning of the file with its header; only in the first block of a split in the middle of the
     /// file.
     pub header: Option<Vec<u8>>,
@@ -93,7 +105,7 @@ pub struct TextBlock {
 /// A line that was too long to be kept.
 #[derive(Debug)]
 pub struct OversizedLine {
-    /// Where it starts in the (decompressed) file.
+    /// Where it starts in the file.
     pub offset: u64,
     /// Its whole length, without the newline.
     pub len: u64,
@@ -109,7 +121,11 @@ pub struct OversizedLine {
 pub struct BlockReader {
     options: BlockOptions,
     input: Option<Box<dyn Read + Send>>,
-    /// Offset of the first byte of `tail` in the (decompressed) file.
+    /// Present if `input` transcodes the file.
+    transcoding: Option<Transcoding>,
+    /// Whether only the first split of the file can tell where its records begin. That split reads them all.
+    is_indivisible: bool,
+    /// Offset of the first byte of `tail` in the file.
     offset: u64,
     /// The beginning of a record that was read and not returned.
     tail: Vec<u8>,
@@ -123,7 +139,7 @@ pub struct BlockReader {
     /// The last byte that was read, apart from white space.
     last_byte: Option<u8>,
     size_bytes: u64,
-    /// Offset in the (decompressed) file up to which it could be read. Says where a file is damaged or ends.
+    /// Offset in the file up to which it could be read. Says where a file is damaged or ends.
     read_until: u64,
     is_finished: bool,
 }
@@ -133,6 +149,8 @@ enum ReadError {
     Io(io::Error),
     /// The file has changed since it was listed or read before, and how.
     Changed(String),
+    /// The file was cut or read in another encoding before a restore.
+    OtherEncoding,
     /// The record at this offset is too long, and no line end says where the next one begins.
     Endless(u64),
     /// An array of JSON is not closed.
@@ -151,6 +169,8 @@ impl BlockReader {
         BlockReader {
             options,
             input: None,
+            transcoding: None,
+            is_indivisible: false,
             offset: 0,
             tail: Vec::new(),
             ahead: Vec::new(),
@@ -173,6 +193,11 @@ impl BlockReader {
             let path = &self.options.piece.path;
             match error {
                 ReadError::Changed(how) => file_changed(path, &how),
+                ReadError::OtherEncoding => {
+                    let how = "it has another encoding now: set 'encoding' as it was, or start this source \
+                               without state to read everything again";
+                    file_changed(path, how)
+                }
                 ReadError::Endless(at) => {
                     let cure = "raise 'max_line_bytes' if the file is right, else copy it again";
                     let what = if self.options.framing == Framing::JsonValues { "record" } else { "message" };
@@ -226,15 +251,20 @@ impl BlockReader {
         if self.input.is_none() {
             block.header = self.open()?;
             block.layout = self.layout.take();
-            if self.options.framing == Framing::JsonValues {
-                // Nothing shows where a record begins in the middle of such a file.
-                self.options.piece.end = (self.options.piece.start > 0).then_some(0);
-            }
         }
         block.offset = self.offset;
         block.size_bytes = self.size_bytes;
+        block.encoding = self.transcoded_from();
         block.bytes.clear();
         block.bytes.append(&mut self.tail);
+        if self.is_indivisible {
+            self.options.piece.end = None;
+            if self.options.piece.start > 0 {
+                // An empty block still tells the size of the file, by which a restore notices a change.
+                self.is_finished = true;
+                return Ok(Some(block));
+            }
+        }
         loop {
             if self.piece_end().is_some_and(|end| block.offset >= end) {
                 self.is_finished = true;
@@ -268,6 +298,10 @@ impl BlockReader {
                 return Ok(Some(block));
             }
         }
+    }
+
+    fn transcoded_from(&self) -> Option<&'static Encoding> {
+        self.transcoding.as_ref().map(|transcoding| transcoding.encoding)
     }
 
     fn piece_end(&self) -> Option<u64> {
@@ -322,8 +356,9 @@ impl BlockReader {
         if self.has_returns {
             replace_returns(&mut bytes[before..]);
         }
-        if read == 0 && self.options.compression == Compression::None && self.read_until < self.size_bytes {
-            let (was, end) = (self.size_bytes, self.read_until);
+        let end = self.transcoding.as_ref().map_or(self.read_until, Transcoding::consumed_bytes);
+        if read == 0 && self.options.compression == Compression::None && end < self.size_bytes {
+            let was = self.size_bytes;
             return Err(ReadError::Changed(format!("it had {was} bytes, and ended after {end}")));
         }
         Ok(read)
@@ -353,6 +388,7 @@ impl BlockReader {
                 _ if layout.has_spread_values => Framing::JsonValues,
                 (framing, _) => framing,
             };
+            self.is_indivisible |= self.options.framing == Framing::JsonValues;
             self.layout = Some(layout);
         }
         Ok(self.options.has_header.then_some(front))
@@ -397,6 +433,10 @@ impl BlockReader {
     /// and the split starts after it.
     fn open(&mut self) -> std::result::Result<Option<Vec<u8>>, ReadError> {
         let piece = &self.options.piece;
+        // With such a setting no file is cut, so other splits of this one have read it as UTF-8.
+        if (piece.start > 0 || piece.end.is_some()) && self.options.declares_foreign_encoding() {
+            return Err(ReadError::OtherEncoding);
+        }
         let file = self.options.input.open(Reading::InOrder)?;
         self.size_bytes = file.size_bytes()?;
         if let Some(resume_point) = self.options.resumed.clone() {
@@ -414,13 +454,29 @@ impl BlockReader {
             return Err(ReadError::Changed(format!("it has {is} bytes, and had more than {listed}")));
         }
         if piece.start == 0 {
-            self.input = Some(self.options.compression.reader(file)?);
+            self.input = Some(self.open_from_beginning(file)?);
             return self.sniff(Vec::new()).map(|_| None);
         }
         self.open_inside(file)
     }
 
-    /// Continues at a known record. Compressed files are read again from their beginning.
+    /// Decompresses a file, and transcodes it if it is text.
+    fn open_from_beginning(
+        &mut self,
+        file: InputFile,
+    ) -> std::result::Result<Box<dyn Read + Send>, ReadError> {
+        let mut input = self.options.compression.reader(file)?;
+        if let Some(declared) = self.options.encoding {
+            (input, self.transcoding) = as_utf8(input, declared)?;
+        }
+        if self.options.resumed.as_ref().is_some_and(|resumed| resumed.encoding != self.transcoded_from()) {
+            return Err(ReadError::OtherEncoding);
+        }
+        self.is_indivisible = self.transcoding.is_some();
+        Ok(input)
+    }
+
+    /// Continues at a known record. Compressed and transcoded files are read again from their beginning.
     fn resume(
         &mut self,
         mut file: InputFile,
@@ -431,13 +487,18 @@ impl BlockReader {
         let front_bytes = self.options.front_bytes();
         let mut front = Vec::new();
         let mut left = offset;
-        if self.options.compression == Compression::None {
+        let can_seek = self.options.compression == Compression::None
+            && resume_point.encoding.is_none()
+            && !self.options.declares_foreign_encoding();
+        let mut input = if can_seek {
             (&mut file).take(front_bytes as u64).read_to_end(&mut front)?;
             left = check_bytes;
             self.read_until = offset - check_bytes;
             file.seek(SeekFrom::Start(self.read_until))?;
-        }
-        let mut input = self.options.compression.reader(file)?;
+            file.into_stream()
+        } else {
+            self.open_from_beginning(file)?
+        };
         let (mut chunk, mut seen) = (Vec::new(), Vec::new());
         while left > 0 {
             chunk.clear();
@@ -449,7 +510,7 @@ impl BlockReader {
                 )));
             }
             left -= read as u64;
-            if self.options.compression != Compression::None {
+            if !can_seek {
                 front.extend_from_slice(&chunk[..read.min(front_bytes.saturating_sub(front.len()))]);
             }
             seen.extend_from_slice(&chunk);
@@ -472,13 +533,19 @@ impl BlockReader {
     /// Seeks to the first line of a split in the middle of the file.
     fn open_inside(&mut self, mut file: InputFile) -> std::result::Result<Option<Vec<u8>>, ReadError> {
         let mut front = Vec::new();
-        (&mut file).take(self.options.front_bytes() as u64).read_to_end(&mut front)?;
+        let mark_bytes = if self.options.encoding.is_some() { MARK_BYTES_MAX } else { 0 };
+        (&mut file).take(self.options.front_bytes().max(mark_bytes) as u64).read_to_end(&mut front)?;
+        // Files are cut without a look into them, so also one with the byte order mark of UTF-16 is.
+        if self.options.encoding.is_some_and(|declared| foreign_encoding(&front, declared).is_some()) {
+            self.is_indivisible = true;
+            return Ok(None);
+        }
         self.offset = self.options.piece.start - 1;
         self.read_until = self.offset;
         file.seek(SeekFrom::Start(self.offset))?;
         self.input = Some(self.options.compression.reader(file)?);
         let header = self.sniff(front)?;
-        if self.options.framing == Framing::JsonValues {
+        if self.is_indivisible {
             return Ok(header);
         }
         let mut bytes = Vec::new();

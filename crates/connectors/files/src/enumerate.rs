@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use weir_core::wildcard::STAR;
 use weir_core::{RetryHint, SplitIndex, Value};
 use weir_operator_api::{OperatorError, Result, Split, job_files};
 use weir_s3::address::is_bucket;
 
-use crate::compression::Compression;
 use crate::objects::{ObjectFacts, Objects};
 use crate::private;
 use crate::settings::{SPLIT_BYTES_DEFAULT, SourceSettings};
@@ -175,12 +175,10 @@ fn listed_objects(settings: &SourceSettings, wanted: impl Fn(&Path) -> bool) -> 
         if let Some(partitions) = &settings.partitions {
             partitions.values_of(&object.url)?;
         }
-        let is_cuttable =
-            settings.compression_of(&path) == Compression::None && settings.format.is_line_cuttable();
         Ok(FileToRead {
             path: object.url,
             size_bytes: object.size_bytes,
-            is_cuttable,
+            is_cuttable: settings.is_cuttable(&path),
             version: object.version,
         })
     };
@@ -215,7 +213,6 @@ fn look_at(settings: &SourceSettings, path: PathBuf) -> Result<FileToRead> {
     private::check(&path).map_err(|error| {
         OperatorError::user("file-read", format!("jobs may not read '{}': {error}", path.display()))
     })?;
-    let is_plain = settings.compression_of(&path) == Compression::None;
     let name = path.to_str().ok_or_else(|| {
         OperatorError::user(
             "file-read",
@@ -228,7 +225,7 @@ fn look_at(settings: &SourceSettings, path: PathBuf) -> Result<FileToRead> {
     Ok(FileToRead {
         path: name.to_owned(),
         size_bytes: metadata.len(),
-        is_cuttable: is_plain && metadata.is_file() && settings.format.is_line_cuttable(),
+        is_cuttable: metadata.is_file() && settings.is_cuttable(&path),
         version: None,
     })
 }
@@ -363,7 +360,7 @@ pub(crate) fn split_pattern(path: &str) -> (PathBuf, Option<&str>) {
 /// Whether each part of a relative path matches that of a pattern.
 fn is_match(pattern: &str, path: &str) -> bool {
     let is_part = |(pattern, name): (&str, &str)| {
-        matches(pattern, name)
+        STAR.matches(pattern, name)
             && !is_unfinished(name)
             && (pattern.starts_with(HIDDEN) && name != ".." || !name.starts_with(HIDDEN))
     };
@@ -438,20 +435,6 @@ fn is_broken_link(path: &Path, error: &std::io::Error) -> bool {
     is_link && error.kind() != std::io::ErrorKind::PermissionDenied
 }
 
-/// Whether a name matches a pattern in which `*` means any text.
-fn matches(pattern: &str, name: &str) -> bool {
-    let parts: Vec<&str> = pattern.split('*').collect();
-    let [first, middle @ .., last] = parts.as_slice() else { return pattern == name };
-    let Some(mut rest) = name.strip_prefix(first) else { return false };
-    for part in middle {
-        match rest.find(part) {
-            Some(at) => rest = &rest[at + part.len()..],
-            None => return false,
-        }
-    }
-    rest.ends_with(last)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -463,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_match_as_in_a_shell() {
+    fn only_a_star_is_a_wildcard() {
         for (pattern, name, expected) in [
             ("*.json", "a.json", true),
             ("*.json", "a.jsonl", false),
@@ -472,8 +455,12 @@ mod tests {
             ("*", "x", true),
             ("a*a", "a", false),
             ("plain", "plain", true),
+            ("[1]*.json", "[1]a.json", true),
+            ("[1]*.json", "1a.json", false),
+            ("?*.json", "a.json", false),
+            ("**/*.json", "a/b/c.json", false),
         ] {
-            assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
+            assert_eq!(is_match(pattern, name), expected, "{pattern} {name}");
         }
     }
 

@@ -5,6 +5,7 @@
 //! `reader.rs` emits the rows, `position.rs` has its positions, and `signature.rs` recognizes files that are
 //! not text. `layout.rs` finds how a file was saved. `lookup.rs` holds files in memory as a lookup table.
 //! `input.rs` opens a file on disk or in a bucket, and `objects.rs` lists and reads the latter.
+//! `compression.rs` and `encoding.rs` turn its bytes into text in UTF-8.
 //! `infer.rs` finds the columns of files that no table declares, and `lake.rs` the tables that they are of.
 //! `unread.rs` warns of input that a restored source leaves out. `rebuild.rs` and `round.rs` decide what the
 //! rounds of a rebuild read.
@@ -30,6 +31,7 @@ pub mod commit;
 pub mod committer;
 pub mod compression;
 mod confine;
+mod encoding;
 pub mod enumerate;
 mod held_parts;
 pub mod infer;
@@ -92,6 +94,8 @@ mod bucket_source_tests;
 mod bucket_tests;
 #[cfg(test)]
 mod cloud_tests;
+#[cfg(test)]
+mod encoding_tests;
 #[cfg(test)]
 mod fence_tests;
 #[cfg(test)]

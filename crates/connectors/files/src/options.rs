@@ -6,8 +6,10 @@ use weir_connector_spec::Takes::{
     Boolean, Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts,
 };
 use weir_connector_spec::{Connector, Kind, Metadata, Setting, SqlType, option, setting};
+use weir_core::FeatureLevel;
 use weir_formats::options as formats;
 
+use crate::encoding::ENCODING;
 use crate::table::FileTables;
 use crate::{bucket_layout, held_parts, overwrite, partitions, success};
 
@@ -50,6 +52,9 @@ const READING: &[Setting] = &[
     ),
     setting("compression", Choice(&["auto", "none", "gzip", "zstd"]), "`auto` goes by `.gz` and `.zst`.")
         .or("auto"),
+    setting(ENCODING, Text, "That of text without a byte order mark, such as `windows-1252` or `utf-16le`.")
+        .or("utf-8")
+        .since(FeatureLevel::V0_4),
     setting("recursive", Boolean, "Also reads subdirectories. SQL sets `true`.").or("false"),
     setting("partition_by", Texts, "Columns that come from the names of directories. Implies `recursive`."),
     NULL_NAME,
@@ -95,12 +100,12 @@ const WRITING: &[Setting] = &[
     setting(
         bucket_layout::IF_NEW,
         Structure,
-        "Set by SQL: the settings of partitions, which hold unless the path has output without them.",
+        "Set by SQL: the settings of partitions, which hold unless the job has output without them.",
     ),
     setting(
         bucket_layout::STAYS_FLAT,
         Boolean,
-        "Set at submission: the path has such output, or the coordinator may not list it.",
+        "Set at submission: the job has written such output, or the path is one file.",
     ),
     NULL_NAME,
     setting(
@@ -136,8 +141,8 @@ const OPTIONS: &[Setting] = &[
     option(
         "sink.partition-directories",
         Boolean,
-        "Whether `PARTITIONED BY` sets the sink's `partition_by`. By default it does, unless a path in a \
-         bucket has output without partitions.",
+        "Whether `PARTITIONED BY` sets the sink's `partition_by`. By default it does, unless the job has \
+         written to its bucket without partitions.",
     ),
     option("sink.rolling-policy.file-size", Text, "Sets `roll_bytes`, as in `128MB`."),
     option("sink.rolling-policy.check-interval", Ignored, "Parts are checked at each checkpoint."),

@@ -86,7 +86,7 @@ impl ParquetSplit {
         // Also a position within the first batch knows the file.
         (begin.size_bytes, begin.check) = (size_bytes, check);
         self.resume_point =
-            ResumePoint { offset: Some(next), lines: next, size_bytes, check, counted_rows: 0 };
+            ResumePoint { offset: Some(next), lines: next, size_bytes, check, ..ResumePoint::default() };
         let is_new = |row: &usize| !self.restored.has(first + *row as u64, first + *row as u64 + 1);
         let bad = converted.bad.iter().filter(|(row, _)| is_new(row));
         let (bad, bad_starts) =

@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use encoding_rs::Encoding;
 use weir_core::Value;
 use weir_operator_api::{OperatorError, Result, Split};
 use xxhash_rust::xxh3::xxh3_64;
@@ -45,12 +46,14 @@ impl ContentCheck {
 /// A position between two batches, where a restored reader can start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResumePoint {
-    /// Offset of the next record in the (decompressed) file; `None` before the first batch.
+    /// Offset of the next record in the (decompressed, transcoded) file; `None` before the first batch.
     pub offset: Option<u64>,
     /// Number of lines before it in the split.
     pub lines: u64,
     /// Size of the file when it was opened, as it is on disk.
     pub size_bytes: u64,
+    /// The encoding from which the file is transcoded. In another one, offsets would mean other records.
+    pub encoding: Option<&'static Encoding>,
     /// Hash of the bytes before `offset`, or of the first bytes of the split if there is no offset.
     pub check: Option<ContentCheck>,
     /// How many of the rows after it an older release has emitted.
@@ -125,6 +128,9 @@ impl FilePosition {
         for (name, count) in [("rows", self.resume_point.counted_rows), ("bad_until", self.bad_until)] {
             map.extend((count > 0).then(|| (name.to_owned(), number(count))));
         }
+        if let Some(encoding) = self.resume_point.encoding {
+            map.insert("encoding".to_owned(), Value::from(encoding.name()));
+        }
         if let Some(check) = self.resume_point.check {
             map.insert("check_bytes".to_owned(), number(check.len));
             map.insert("check".to_owned(), Value::Text(format!("{:016x}", check.hash)));
@@ -166,11 +172,16 @@ impl FilePosition {
             (None, None) => None,
             _ => return None,
         };
+        let encoding = match text("encoding") {
+            Some(name) => Some(Encoding::for_label(name.as_bytes())?),
+            None => None,
+        };
         Some(FilePosition {
             resume_point: ResumePoint {
                 offset: number("offset"),
                 lines: number("lines")?,
                 size_bytes: number("size")?,
+                encoding,
                 check,
                 counted_rows: number("rows").unwrap_or_default(),
             },
@@ -200,6 +211,7 @@ mod tests {
                 offset: Some(7),
                 lines: 2,
                 size_bytes: 1 << 40,
+                encoding: Some(encoding_rs::UTF_16BE),
                 check: ContentCheck::of(b"abc"),
                 counted_rows: 3,
             },

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use encoding_rs::{Encoding, UTF_8};
 use weir_connector_kit::pace::Pace;
 use weir_connector_kit::pruning::NeededPartitions;
 use weir_core::{OperatorUid, Settings, Value, data_type};
@@ -23,6 +24,7 @@ use weir_operator_api::{OperatorError, Result};
 
 use crate::bucket_settings::read_s3;
 use crate::compression::Compression;
+use crate::encoding::{ENCODING, read_encoding};
 use crate::input::InputStorage;
 use crate::layout::{LayoutSettings, Sniffer};
 use crate::metadata::{FileMetadata, METADATA};
@@ -98,6 +100,17 @@ impl Format {
         let has_frames = false;
         has_frames
     }
+
+    /// Whether files with these columns are text. The raw lines of a `BYTES` column may be anything.
+    fn is_text(&self, schema: &Schema) -> bool {
+        match self {
+            Format::Raw { .. } => {
+                schema.fields().iter().any(|column| *column.data_type() != DataType::Binary)
+            }
+            Format::Parquet => false,
+            _ => !self.has_frames(),
+        }
+    }
 }
 
 /// Everything a user sets on `file_source`.
@@ -123,6 +136,8 @@ pub struct SourceSettings {
     pub is_recursive: bool,
     /// `auto`, `none`, `gzip` or `zstd`.
     pub compression: &'static str,
+    /// The encoding of files without a byte order mark; `None` if the files are no text.
+    pub encoding: Option<&'static Encoding>,
     /// How fast to read.
     pub pace: Pace,
     /// **Units**: bytes of a split; by default [`SPLIT_BYTES_DEFAULT`], or less if there are more subtasks.
@@ -185,7 +200,7 @@ impl SourceSettings {
         // They are known settings also if the schema or the format is wrong.
         settings.has(METADATA);
         if schema.is_none() || format.is_none() {
-            ["decimal", "empty_rows", "padding", "timestamps", "usual_nulls"]
+            ["decimal", "empty_rows", ENCODING, "padding", "timestamps", "usual_nulls"]
                 .into_iter()
                 .for_each(|field| settings.allow(field));
         }
@@ -209,6 +224,7 @@ impl SourceSettings {
         Some(SourceSettings {
             metadata: FileMetadata::read(settings, rows),
             layout: LayoutSettings::read(settings, &format, &schema),
+            encoding: read_encoding(settings, format.is_text(&schema)),
             paths,
             storage,
             format,
@@ -256,6 +272,13 @@ impl SourceSettings {
             return Compression::Container;
         }
         Compression::of_setting(self.compression, path)
+    }
+
+    /// Whether a file may be cut into splits, as far as its name and the settings tell.
+    pub fn is_cuttable(&self, path: &Path) -> bool {
+        self.format.is_line_cuttable()
+            && self.compression_of(path) == Compression::None
+            && self.encoding.is_none_or(|encoding| encoding == UTF_8)
     }
 
     /// What finds the layout of a file, if files of the format differ in it.

@@ -1,17 +1,15 @@
 //! Recognizes files that are not UTF-8 text by their first bytes (pure): compressed files without the
-//! extension, spreadsheets, and UTF-16, as PowerShell's `>` writes it. `reader.rs` refuses them and says what
-//! to do. Read line by line, such a file gave thousands of bad records and a job that finished without a row.
+//! extension, spreadsheets, and UTF-16 that nothing declares. `text.rs` refuses them and says what to do.
+//! Read line by line, such a file would give thousands of bad records and a job that finishes with no row.
 
 /// First bytes, the format, and what to do.
-const SIGNATURES: [(&[u8], &str, &str); 9] = [
+const SIGNATURES: [(&[u8], &str, &str); 7] = [
     (b"\x1f\x8b", "gzip data", "set 'compression: gzip', or let its name end in .gz"),
     (b"\x28\xb5\x2f\xfd", "Zstandard data", "set 'compression: zstd', or let its name end in .zst"),
     (b"BZh", "bzip2 data", "unpack it, or pack it with gzip or zstd"),
     (b"\xfd7zXZ\0", "xz data", "unpack it, or pack it with gzip or zstd"),
     (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save the sheet as CSV UTF-8"),
     (b"PAR1", "Parquet", "set 'format: parquet', or let its name end in .parquet"),
-    (b"\xff\xfe", "text in UTF-16", "save it as UTF-8 (iconv -f UTF-16 -t UTF-8)"),
-    (b"\xfe\xff", "text in UTF-16", "save it as UTF-8 (iconv -f UTF-16 -t UTF-8)"),
     (b"Obj\x01", "Avro", "set 'format: avro', or let its name end in .avro"),
 ];
 
@@ -19,10 +17,10 @@ const SIGNATURES: [(&[u8], &str, &str); 9] = [
 pub fn of_no_text(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
     let known = SIGNATURES.iter().find(|(signature, ..)| bytes.starts_with(signature));
     known.map(|(_, what, cure)| (*what, *cure)).or_else(|| {
-        // UTF-16 without a byte order mark: every other byte is zero if the text begins with ASCII
-        // characters.
+        // Every other byte of UTF-16 is zero if the text begins with ASCII characters.
         let is_wide = matches!(bytes, [0, a, 0, b, ..] | [a, 0, b, 0, ..] if *a > 0 && *b > 0);
-        is_wide.then_some(("text in UTF-16", "save it as UTF-8 (iconv -f UTF-16LE -t UTF-8, or UTF-16BE)"))
+        let cure = "set 'encoding' (in SQL, 'weir.encoding') to utf-16le or utf-16be, or save it as UTF-8";
+        is_wide.then_some(("UTF-16 without a byte order mark, or UTF-32", cure))
     })
 }
 
@@ -36,6 +34,6 @@ mod tests {
             assert_eq!(of_no_text(text.as_bytes()), None, "{text}");
         }
         let wide: Vec<u8> = "a,b\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(of_no_text(&wide).map(|(what, _)| what), Some("text in UTF-16"));
+        assert!(of_no_text(&wide).is_some_and(|(what, _)| what.starts_with("UTF-16")));
     }
 }

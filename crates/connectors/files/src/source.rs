@@ -6,6 +6,7 @@
 //! | `schema` | columns as `name TYPE` (optionally `NOT NULL`) | required |
 //! | `format` | `json`, `csv`, or another of `settings.rs` | by the first path's name |
 //! | `compression` | `auto` (by name), `none`, `gzip`, `zstd` | `auto` |
+//! | `encoding` | that of text without a byte order mark | `utf-8` |
 //! | `header`, `delimiter` | CSV: whether there is a header line; the separator | true, `,` |
 //! | `null`, `quoted_newlines` | CSV: the text of null; whether quotes may contain line ends | empty, true |
 //! | `rate`, `pace` | records per second of the whole source; speed of event time | unlimited |

@@ -131,13 +131,13 @@ fn damaged_compression_is_an_error_with_its_offset() {
 
 #[test]
 fn file_that_is_not_text_is_refused_and_gives_no_bad_records() {
-    let wide: Vec<u8> = "\u{feff}n,s\r\n1,a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wide: Vec<u8> = "n,s\r\n1,a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     refused(
         "a.csv",
         &wide,
         expect![
-            "file-no-text: 'DIR/a.csv' is text in UTF-16, not text in UTF-8: save it as UTF-8 (iconv -f \
-             UTF-16 -t UTF-8)"
+            "file-no-text: 'DIR/a.csv' is UTF-16 without a byte order mark, or UTF-32, not text in UTF-8: \
+             set 'encoding' (in SQL, 'weir.encoding') to utf-16le or utf-16be, or save it as UTF-8"
         ],
     );
     refused(

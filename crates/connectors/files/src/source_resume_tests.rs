@@ -10,7 +10,7 @@ use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, chec
 
 use super::FileSource;
 
-fn run<T>(work: impl Future<Output = T>) -> T {
+pub(super) fn run<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(work)
 }
 
@@ -23,11 +23,11 @@ fn settings(path: &Path, more: &[(&str, Value)]) -> SettingsMap {
     map
 }
 
-async fn splits(settings: &SettingsMap, parallelism: u32) -> Vec<Split> {
+pub(super) async fn splits(settings: &SettingsMap, parallelism: u32) -> Vec<Split> {
     FileSource.enumerate(&"source".into(), settings, parallelism).await.expect("lists")
 }
 
-fn compressed(text: &[u8], ending: &str) -> Vec<u8> {
+pub(super) fn compressed(text: &[u8], ending: &str) -> Vec<u8> {
     match ending {
         ".gz" => {
             // Two members, as if two files had been concatenated.
@@ -59,7 +59,7 @@ fn record(format: &str, n: usize, kind: u8, len: usize) -> String {
     }
 }
 
-fn attempt() -> impl Strategy<Value = ReadAttempt> {
+pub(super) fn attempt() -> impl Strategy<Value = ReadAttempt> {
     let rows = prop_oneof![Just(1usize), 2usize..20, Just(1_000)];
     (1usize..4, rows, 0usize..60).prop_map(|(parallelism, batch_rows, events)| ReadAttempt {
         parallelism,
@@ -322,7 +322,7 @@ fn raw_bytes_may_look_like_anything() {
         let hex: String = text.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(read_as("line BYTES").expect("reads"), [hex]);
         let as_text = read_as("line STRING");
-        let is_marked = text.ends_with(b"\xbfa");
+        let is_marked = text.starts_with(b"\xef") || text.starts_with(b"\xff");
         assert!(if is_marked { as_text.expect("reads") == ["a"] } else { as_text.is_err() });
     }
 }

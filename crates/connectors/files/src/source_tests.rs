@@ -373,7 +373,7 @@ fn all_wrong_settings_are_reported_at_once() {
         operator 'in', delimiter: expected one ASCII character (\t for a tab) that is no line end
         operator 'in', split_bytes: expected a whole number from 1024 to 9223372036854775807, found a whole number: 1
         operator 'in', pace.speed: unknown field; known here: event_time, speedup; did you mean 'speedup'?
-        operator 'in', compresion: unknown field; known here: azure.endpoint, comments, compression, decimal, delimiter, empty_rows, escape, format, gs.storage.root.url, header, item_delimiter, max_line_bytes, metadata, needed_partitions, null, pace, padding, partition_by, partition_default_name, path, quote, quoted_newlines, rate, recursive, s3.allow-http, s3.endpoint, s3.path-style-access, s3.region, s3.sse.kms.key-id, s3.sse.type, schema, split_bytes, time_ordered, timestamps, usual_nulls, watch; did you mean 'compression'?
+        operator 'in', compresion: unknown field; known here: azure.endpoint, comments, compression, decimal, delimiter, empty_rows, encoding, escape, format, gs.storage.root.url, header, item_delimiter, max_line_bytes, metadata, needed_partitions, null, pace, padding, partition_by, partition_default_name, path, quote, quoted_newlines, rate, recursive, s3.allow-http, s3.endpoint, s3.path-style-access, s3.region, s3.sse.kms.key-id, s3.sse.type, schema, split_bytes, time_ordered, timestamps, usual_nulls, watch; did you mean 'compression'?
     "#]]
     .assert_eq(&(problems.join("\n") + "\n"));
 }

@@ -2,7 +2,6 @@
 //! comes; `blocks.rs` reads and decompresses in the background.
 
 use arrow_array::RecordBatch;
-use arrow_schema::DataType;
 use arrow_select::filter::filter_record_batch;
 use weir_core::{ProvenanceBuilder, SourceRecord};
 use weir_formats::csv::{blank_lines, ends_with_totals};
@@ -98,6 +97,7 @@ impl TextSplit {
             piece: piece.clone(),
             input,
             compression: settings.compression_of(piece.path.as_ref()),
+            encoding: settings.encoding,
             framing,
             has_header: settings.format.has_header(),
             sniffer: settings.sniffer(),
@@ -125,8 +125,7 @@ impl TextSplit {
             warns_of_empty_rows: settings.layout.warns_of_empty_rows,
             has_totals: false,
             has_text: !settings.format.has_frames(),
-            has_any_bytes: matches!(settings.format, Format::Raw { .. })
-                && settings.schema.fields().iter().all(|column| *column.data_type() == DataType::Binary),
+            has_any_bytes: settings.encoding.is_none(),
             is_unread: true,
             bad: Vec::new(),
             bad_starts: Vec::new(),
@@ -347,7 +346,7 @@ impl TextSplit {
         if std::mem::take(&mut self.is_unread) {
             self.check_beginning()?;
         }
-        if self.block.offset == 0 && self.has_text && !self.has_any_bytes {
+        if self.block.offset == 0 && !self.has_any_bytes {
             if let Some((what, cure)) = signature::of_no_text(&self.block.bytes) {
                 let message = format!("'{}' is {what}, not text in UTF-8: {cure}", self.piece.path);
                 return Err(OperatorError::user("file-no-text", message));
@@ -443,6 +442,7 @@ impl TextSplit {
     /// Checks the first block: a split that is read from its beginning again must begin with the same bytes.
     fn check_beginning(&mut self) -> Result<()> {
         self.resume_point.size_bytes = self.block.size_bytes;
+        self.resume_point.encoding = self.block.encoding;
         if self.resume_point.offset.is_some() {
             return Ok(());
         }
@@ -463,6 +463,7 @@ impl TextSplit {
             offset: Some(self.decoded_until),
             lines: self.in_block.lines,
             size_bytes: self.resume_point.size_bytes,
+            encoding: self.resume_point.encoding,
             check: seen.and_then(ContentCheck::of),
             counted_rows: self.counted_rows,
         }
