@@ -280,7 +280,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         &["weir-core", "weir-graph", "weir-launcher", "weir-state", "weir-checkpoint", "weir-operator-api"],
         &[],
     ),
-    ("weir-bench", &["weir-launcher"], &[]),
+    ("weir-demos", &["weir-launcher"], &[]),
     ("weir-fuzz", &["weir-checkpoint", "weir-core", "weir-formats"], &[]),
     ("weir-xtask", &[], &[]),
     (
