@@ -45,21 +45,19 @@ check:
 # Format, clippy, house rules, the lints of Python and the web UI, and the tests of the alerts.
 lint:
 	@scripts/setup
-	@scripts/web install
 	@scripts/lint
-	@deploy/check-alerts
 
 # Format, clippy, house rules, and the quick form of every kind of test (ARGS=window:: for some tests alone).
 test:
 	@scripts/setup
 	@scripts/test $(ARGS)
 
-# The long forms: large memory, matrices, many seeds, packages in empty roots, deployment checks (ARGS as above).
+# The long forms, optimised: large memory, many seeds, packages, deployment checks (PARTS="operators chaos", or ARGS as above).
 test-long:
 	@scripts/setup
 	@scripts/test-long $(ARGS)
 
-# Throughput, memory and latency, as a table and as JSON (target/bench/results.json).
+# Job files against the last release, as a table and as JSON in target/bench (ARGS=--help lists the other suites).
 bench:
 	@scripts/setup
 	@scripts/bench $(ARGS)
@@ -67,12 +65,12 @@ bench:
 # The same SQL on Weir and on Flink: equal results, then CPU, time and memory (target/bench/flink.md; ARGS="--only q5").
 bench-flink:
 	@scripts/setup
-	@scripts/bench-flink $(ARGS)
+	@scripts/bench --flink $(ARGS)
 
-# Keyed state in memory and on disk: speed, peak memory, checkpoints and recovery (ARGS="--only ttl --scale 0.1").
+# Keyed state in memory and on disk: speed, peak memory and checkpoints (ARGS="--only ttl --size 0.1").
 bench-state:
 	@scripts/setup
-	@scripts/bench-state $(ARGS)
+	@scripts/bench --state $(ARGS)
 
 # Breaks something under running jobs, again and again (RUNS=162), compares their results, and ends with a table.
 crash:
@@ -121,7 +119,7 @@ chaos:
 	@scripts/setup
 	@scripts/chaos $(ARGS)
 
-# `make test`, the licences and sources of the dependencies, and the Rust API against the last release.
+# `make test`, and the licences and sources of the dependencies.
 verify:
 	@scripts/setup
 	@scripts/verify

@@ -1,4 +1,4 @@
-# Lints, tests and packaging, side by side. Each job calls one make target, so that it can be repeated in a checkout.
+# Tests and packaging, side by side. Each job calls one make target, so that it can be repeated in a checkout.
 # actionlint accepts this file, but it has not run on GitHub yet.
 name: CI
 
@@ -23,9 +23,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: lints, target: lint}
-          # With a filter, `make test` leaves out the lints and the packaging.
-          - {name: tests, target: test, args: "-E 'all()'"}
+          - {name: tests, target: test}
           - {name: packages, target: dist}
     container:
       # The scripts install Debian's packages.
@@ -51,4 +49,4 @@ jobs:
           path: ~/.cache/weir
           key: ${{ matrix.name }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
           restore-keys: ${{ matrix.name }}-
-      - run: make ${{ matrix.target }} ARGS="${{ matrix.args }}"
+      - run: make ${{ matrix.target }}
