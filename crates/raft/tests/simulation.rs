@@ -14,6 +14,8 @@ use weir_core::planted;
 
 /// Runs of the short form.
 const SHORT: u64 = 20;
+/// Runs of the long form, whose seeds follow those of the short one.
+const LONG: u64 = 480;
 /// Runs in which a planted bug must be found.
 const RUNS_MAX: u64 = 2000;
 
@@ -23,8 +25,16 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn nothing_that_was_answered_is_lost() {
-    let first = number("WEIR_RAFT_FIRST").unwrap_or(0);
-    let runs = number("WEIR_RAFT_RUNS").unwrap_or(SHORT);
+    play_seeds(number("WEIR_RAFT_FIRST").unwrap_or(0), number("WEIR_RAFT_RUNS").unwrap_or(SHORT));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn nothing_that_was_answered_is_lost_in_many_runs() {
+    play_seeds(SHORT, LONG);
+}
+
+fn play_seeds(first: u64, runs: u64) {
     let (mut changes, mut seconds, mut leaders) = (0, 0, 0);
     for seed in first..first + runs {
         let outcome = play(seed, None).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
