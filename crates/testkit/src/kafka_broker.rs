@@ -34,8 +34,9 @@ const STARTS_MAX: usize = 5;
 const POLL: Duration = Duration::from_millis(50);
 /// How often to look for a new broker before giving up: a minute in all.
 const POLLS_MAX: usize = 1200;
-/// Started for tests, so it need not become fast.
-const JVM: [&str; 4] = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx512m", "-Xshare:auto"];
+/// Started for tests, so it need not become fast. With its heap at hand, it starts without a collection.
+const JVM: [&str; 5] =
+    ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xms256m", "-Xmx512m", "-XX:-UsePerfData"];
 
 /// Longest wait for the broker.
 pub const WAIT: Duration = Duration::from_secs(30);
@@ -601,7 +602,7 @@ impl Place<'_> {
              group.initial.rebalance.delay.ms=0\n\
              transaction.abort.timed.out.transaction.cleanup.interval.ms=500\n\
              broker.session.timeout.ms=2000\nbroker.heartbeat.interval.ms=200\n\
-             log.retention.ms=-1\n\
+             log.retention.ms=-1\nlog.cleaner.dedupe.buffer.size=4000000\n\
              leader.imbalance.check.interval.seconds=1\nleader.imbalance.per.broker.percentage=0\n{more}",
             self.internal,
             data.display()
