@@ -7,6 +7,7 @@ use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow_cast::cast;
 use arrow_schema::{DataType, FieldRef, SchemaRef};
 use weir_connector_spec::SqlType;
+use weir_core::batch::CHANGE_COLUMN;
 use weir_core::data_type::map_value;
 use weir_core::widening::is_widening;
 use weir_operator_api::Result;
@@ -14,6 +15,9 @@ use weir_operators::state_view::View;
 
 use crate::snapshot::Snapshot;
 use crate::{listed, mismatch};
+
+/// The name under which a stored [`CHANGE_COLUMN`] is declared, since no table may have its name.
+const DECLARED_CHANGE_COLUMN: &str = "$change";
 
 /// The type that holds every value of a column.
 pub(crate) fn sql_type(of: &DataType) -> SqlType {
@@ -112,7 +116,10 @@ impl Snapshot {
     }
 
     fn create_table(&self, name: &str, uid: &str, view: &View) -> String {
-        let column = |of: &FieldRef| format!("  {} {}", quoted(of.name(), "`"), sql_type(of.data_type()));
+        let column = |of: &FieldRef| {
+            let name = if of.name() == CHANGE_COLUMN { DECLARED_CHANGE_COLUMN } else { of.name().as_str() };
+            format!("  {} {}", quoted(name, "`"), sql_type(of.data_type()))
+        };
         let columns: Vec<String> = view.schema.fields().iter().map(column).collect();
         let option = |key: &str, value: &str| format!("  {} = {}", quoted(key, "'"), quoted(value, "'"));
         let mut options = vec![
@@ -121,6 +128,9 @@ impl Snapshot {
             option("operator.uid", uid),
             option("state.table", &view.name),
         ];
+        if view.schema.fields().find(CHANGE_COLUMN).is_some() {
+            options.push(option(&format!("fields.{DECLARED_CHANGE_COLUMN}.state-name"), CHANGE_COLUMN));
+        }
         options.extend(self.s3_keys.iter().map(|(key, value)| option(&format!("weir.{key}"), value)));
         format!("CREATE TABLE `{name}` (\n{}\n) WITH (\n{}\n);", columns.join(",\n"), options.join(",\n"))
     }
