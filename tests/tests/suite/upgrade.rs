@@ -15,6 +15,9 @@ use weir_tests::{
     query_delta, root, succeed,
 };
 
+/// The newest directory of `testdata/upgrade`.
+const RELEASE_BEFORE: &str = "87fd1cb7";
+
 /// Runs for forty seconds. On a very busy machine a job may end before its turn comes.
 const PACED: [(&str, &str); 4] = [
     ("events", "1000000"),
@@ -153,15 +156,15 @@ fn q5_goes_on(archive: &str, arguments: &[&str]) {
     }
 }
 
-/// Metadata, manifests and state of the release before are read as they were written.
+/// Metadata, manifests and state of 0.1 are read as they were written.
 #[test]
-fn job_of_the_release_before_goes_on_from_its_files() {
+fn job_of_0_1_goes_on_from_its_files() {
     q5_goes_on("0.1.0/files.tar.gz", &[]);
 }
 
 /// The same with the log that several coordinators keep.
 #[test]
-fn job_of_the_release_before_goes_on_from_its_replicated_log() {
+fn job_of_0_1_goes_on_from_its_replicated_log() {
     q5_goes_on("0.1.0/log.tar.gz", &["--id", "1", "--peers", "1=127.0.0.1:1"]);
 }
 
@@ -184,8 +187,16 @@ fn results(out: &Path) -> BTreeMap<String, Vec<String>> {
     results
 }
 
-fn recorded_jobs() -> Vec<PathBuf> {
-    recorded(&[".yaml.tar.xz", ".sql.tar.xz"])
+/// The archives of recorded runs that meet the condition.
+fn jobs_where(is_wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
+    let mut archives = recorded(&[".yaml.tar.xz", ".sql.tar.xz"]);
+    archives.retain(|archive| is_wanted(archive));
+    assert!(!archives.is_empty(), "no recorded job meets the condition");
+    archives
+}
+
+fn is_of_release_before(archive: &Path) -> bool {
+    archive.parent().is_some_and(|release| release.ends_with(RELEASE_BEFORE))
 }
 
 /// Whether this job was recorded with more state than memory.
@@ -222,36 +233,57 @@ fn start_from_manifest(directory: &Path, job: &str, parallelism: &str) {
     succeed(defining(command, &[("out", "/proc/self/cwd/out"), ("rate", "0")]));
 }
 
-#[test]
-fn killed_jobs_of_each_release_go_on_from_the_directory_of_their_coordinator() {
-    let mut jobs = recorded_jobs();
-    // At their recorded rate they would run for eight minutes. The next test uses the same checkpoints.
-    jobs.retain(|archive| !has_spilled(archive));
-    check_recorded_jobs(jobs, "killed", |directory, _| {
+fn go_on_from_coordinator_directory(archives: Vec<PathBuf>) {
+    check_recorded_jobs(archives, "killed", |directory, _| {
         drop(goes_on(directory, &["--data-dir", "coordinator"]))
     });
 }
 
+fn start_from_manifests(archives: Vec<PathBuf>, run: &str, parallelism: &str) {
+    check_recorded_jobs(archives, run, |directory, job| start_from_manifest(directory, job, parallelism));
+}
+
 #[test]
+fn killed_jobs_of_the_release_before_go_on_from_the_directory_of_their_coordinator() {
+    go_on_from_coordinator_directory(jobs_where(|job| is_of_release_before(job) && !has_spilled(job)));
+}
+
+/// At their recorded rate, the jobs that have spilled would run for eight minutes.
+#[test]
+#[ignore = "make test-long"]
+fn killed_jobs_of_earlier_releases_go_on_from_the_directory_of_their_coordinator() {
+    go_on_from_coordinator_directory(jobs_where(|job| !is_of_release_before(job) && !has_spilled(job)));
+}
+
+#[test]
+#[ignore = "make test-long"]
 fn checkpoints_of_each_release_start_a_job_with_fewer_subtasks() {
-    check_recorded_jobs(recorded_jobs(), "killed", |directory, job| start_from_manifest(directory, job, "1"));
+    start_from_manifests(jobs_where(|_| true), "killed", "1");
+}
+
+#[test]
+fn sst_files_and_layers_of_the_release_before_start_a_job() {
+    start_from_manifests(jobs_where(|job| is_of_release_before(job) && has_spilled(job)), "killed", "2");
 }
 
 /// With as many subtasks each takes a whole generation, and with more a part of one.
 #[test]
+#[ignore = "make test-long"]
 fn recorded_sst_files_and_layers_start_a_job_with_as_many_subtasks_and_with_more() {
     for parallelism in ["2", "3"] {
-        check_recorded_jobs(recorded(&["native.sql.tar.xz"]), "killed", |directory, job| {
-            start_from_manifest(directory, job, parallelism)
-        });
+        start_from_manifests(recorded(&["native.sql.tar.xz"]), "killed", parallelism);
     }
 }
 
 #[test]
 fn savepoints_of_each_release_start_a_job_with_more_subtasks() {
-    check_recorded_jobs(recorded_jobs(), "stopped", |directory, job| {
-        start_from_manifest(directory, job, "3")
-    });
+    start_from_manifests(jobs_where(|job| !has_spilled(job)), "stopped", "3");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn large_savepoints_of_each_release_start_a_job_with_more_subtasks() {
+    start_from_manifests(jobs_where(has_spilled), "stopped", "3");
 }
 
 #[test]
@@ -402,18 +434,41 @@ fn jobs_of_each_release_go_on_with_mysql_kinesis_dynamodb_opensearch_and_iceberg
     check_by_script("scripts/release-connectors", "connectors.tar.xz");
 }
 
+#[test]
+fn pushed_rows_of_each_release_count_once_and_keep_their_replies() {
+    check_by_script("scripts/release-push", "push.tar.xz");
+}
+
+/// The recorded job names the broker's port, so two runs of this test cannot overlap.
+#[test]
+#[ignore = "make test-long"]
+fn messages_in_the_mqtt_sessions_of_each_release_count_once() {
+    check_by_script("scripts/release-mqtt", "mqtt.tar.xz");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn job_of_each_release_is_rewound_to_the_cut_that_it_has_kept() {
+    check_by_script("scripts/release-rewind", "rewind.tar.xz");
+}
+
+#[test]
+fn pyflink_program_of_each_release_goes_on_with_its_pickles_and_with_new_ones() {
+    check_by_script("scripts/release-pyflink", "pyflink.tar.xz");
+}
+
 /// With `--help` at its end, a command parses its flags and does nothing.
 #[test]
 fn commands_and_flags_of_each_release_are_accepted() {
     let texts = recorded(&["commands.txt"]).into_iter().map(std::fs::read_to_string);
     let text = texts.collect::<Result<String, _>>().expect("text");
-    for line in text.lines() {
+    for line in BTreeSet::from_iter(text.lines()) {
         succeed(command(&line.split(' ').chain(["--help"]).collect::<Vec<_>>()));
     }
 }
 
 /// Values for the parameters that example jobs require. Planning opens none of them.
-const PARAMETERS: [(&str, &str); 9] = [
+const PARAMETERS: [(&str, &str); 11] = [
     ("depots", "depots.jsonl"),
     ("input", "in.jsonl"),
     ("output", "out.csv"),
@@ -423,6 +478,8 @@ const PARAMETERS: [(&str, &str); 9] = [
     ("redis", "redis://127.0.0.1:1/0"),
     ("archive", "s3://bucket/archive"),
     ("start", "2024-01-01T00:00:00Z"),
+    ("trucks", "10"),
+    ("speedup", "0"),
 ];
 
 /// One of the examples sets every configuration key of its release.
