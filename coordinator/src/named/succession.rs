@@ -261,12 +261,11 @@ pub(crate) async fn keep_steps_if_asked(
 }
 
 /// Weir 0.3 stored revisions with its own plan, and ran them with the steps of 0.2 that their state had.
-/// Nobody has ordered a change of such a revision, so it goes on with those steps.
-fn keep_old_steps(graph: &mut v1::JobGraph, manifest: &Manifest) {
+/// Nobody has ordered a change of such a revision, so it goes on with those steps. Returns whether that
+/// changes the graph.
+fn keep_old_steps(graph: &mut v1::JobGraph, manifest: &Manifest) -> bool {
     let stored = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
-    if has_old_steps(&stored, graph) {
-        graph.config.insert(KEEP_STEPS.to_owned(), "true".to_owned());
-    }
+    has_old_steps(&stored, graph) && graph.config.insert(KEEP_STEPS.to_owned(), "true".to_owned()).is_none()
 }
 
 /// Judges the state, and drops what does not fit as far as the user has named it.
@@ -277,7 +276,7 @@ pub(crate) async fn take_over(
     context: &CoordinatorContext,
 ) -> Result<Succession, Rejection> {
     let is_new = revision.shown.number > book.state.writer;
-    if !is_new {
+    if revision.shown.number == book.state.writer {
         keep_old_steps(&mut graph, &manifest);
     }
     let (job, found, mut judgement) = loop {
@@ -287,6 +286,10 @@ pub(crate) async fn take_over(
         if origin.discarded.is_empty()
             && keep_old_uid(&mut graph, (&job, &judgement), &revision.discard, context)
         {
+            continue;
+        }
+        // A fallback takes the steps of the failed revision only if its own do not fit the state.
+        if !is_new && !judgement.problems.is_empty() && keep_old_steps(&mut graph, &manifest) {
             continue;
         }
         let unfit =

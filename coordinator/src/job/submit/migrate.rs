@@ -15,6 +15,8 @@ use super::{PreparedJob, whole_job};
 /// The setting in which SQL of 0.3 says how 0.2 planned the same script. Clients of 0.3 send it, and the
 /// revisions that 0.3 stored have it.
 const EARLIER_PLAN: &str = "earlier_plan";
+/// The settings in which the sinks of 0.2 have their keys.
+const KEYS_OF_SINKS: [&str; 4] = ["key", "table_key", "upsert_key", "primary_key"];
 
 /// The graph in today's form.
 pub(super) fn upgraded(mut graph: v1::JobGraph) -> v1::JobGraph {
@@ -38,14 +40,15 @@ pub(crate) fn in_form_of(stored: &v1::JobGraph, mut graph: v1::JobGraph) -> v1::
 /// Whether `stored` has steps that SQL planned up to 0.2, and `graph` has their successors.
 pub(crate) fn has_old_steps(stored: &v1::JobGraph, graph: &v1::JobGraph) -> bool {
     let has_rounded_sums = calls(stored, "_variance(") && !calls(stored, "sql_spread(");
-    let has_whole_lookups = stored.operators.iter().any(|step| step.kind == "lookup")
-        && !calls(stored, "sql_cut")
-        && calls(graph, "sql_cut");
-    cuts_whole_times(stored, graph) || has_rounded_sums && calls(graph, "sql_spread(") || has_whole_lookups
+    cuts_whole_times(stored, graph) || has_rounded_sums && calls(graph, "sql_spread(")
 }
 
-/// Whether `graph` cuts the times of a source to their precision, while `stored` has read them whole.
+/// Whether `graph` cuts the times of a source or a lookup to their precision, while `stored` has them whole.
 fn cuts_whole_times(stored: &v1::JobGraph, graph: &v1::JobGraph) -> bool {
+    let has_lookup = stored.operators.iter().any(|step| step.kind == "lookup");
+    if has_lookup && !calls(stored, "sql_cut") && calls(graph, "sql_cut") {
+        return true;
+    }
     let is_new = |step: &&v1::Operator| stored.operators.iter().all(|before| before.uid != step.uid);
     let has_same_columns = |source: &str| {
         setting(stored, source, "schema").is_some_and(|old| setting(graph, source, "schema") == Some(old))
@@ -67,9 +70,8 @@ pub(super) fn problems_of_old_steps(
     }
     let mut problems = Vec::new();
     if cuts_whole_times(&stored, &job.graph) {
-        let has_written = |sink: &&PlannedOperator| stored.operators.iter().any(|old| old.uid == sink.uid.0);
-        let sinks = job.plan.operators_in(PlannedRole::Sink).filter(has_written);
-        problems.extend(sinks.filter_map(time_in_key));
+        let sinks = job.plan.operators_in(PlannedRole::Sink);
+        problems.extend(sinks.filter_map(|sink| time_in_key(&stored, sink)));
     }
     if !problems.is_empty() || verdicts.iter().any(|verdict| !verdict.problems.is_empty()) {
         let reason = format!(
@@ -82,9 +84,14 @@ pub(super) fn problems_of_old_steps(
     problems
 }
 
-/// The key of a sink is a list of columns, or a template that names them.
-fn time_in_key(sink: &PlannedOperator) -> Option<Problem> {
-    let key = sink.settings.get("key")?.to_string();
+/// The name of the setting that has a sink's key, and its text: a list of columns, or a template that names
+/// them. Only a stored graph has the keys that a submission has found in the target.
+fn stored_key(stored: &v1::JobGraph, sink: &str) -> Option<(&'static str, String)> {
+    KEYS_OF_SINKS.into_iter().find_map(|name| Some((name, setting(stored, sink, name)?.to_string())))
+}
+
+fn time_in_key(stored: &v1::JobGraph, sink: &PlannedOperator) -> Option<Problem> {
+    let (field, key) = stored_key(stored, &sink.uid.0)?;
     let mut columns = sink.inputs.first()?.fields().iter();
     let time = columns.find(|column| {
         data_type::name(column.data_type()).starts_with("TIMESTAMP") && key.contains(column.name())
@@ -94,7 +101,7 @@ fn time_in_key(sink: &PlannedOperator) -> Option<Problem> {
          written [state-incompatible]",
         time.name()
     );
-    Some(Problem { operator: sink.uid.0.clone(), field: "key".to_owned(), reason, nearest: None })
+    Some(Problem { operator: sink.uid.0.clone(), field: field.to_owned(), reason, nearest: None })
 }
 
 fn setting(graph: &v1::JobGraph, uid: &str, name: &str) -> Option<Value> {
@@ -132,6 +139,20 @@ mod tests {
 
         let edited = upgraded(graph(&[("in", "path", "b"), ("sums", EARLIER_PLAN, "differences")]));
         assert_ne!(in_form_of(&stored, edited), stored);
+    }
+
+    #[test]
+    fn key_is_found_in_each_kind_of_sink() {
+        let stored = graph(&[
+            ("kafka", "key", "at"),
+            ("dynamodb", "table_key", "at"),
+            ("delta", "upsert_key", "at"),
+            ("iceberg", "primary_key", "at"),
+            ("files", "path", "at"),
+        ]);
+        let has_time = |sink| stored_key(&stored, sink).is_some_and(|(_, key)| key.contains("at"));
+        let sinks = ["kafka", "dynamodb", "delta", "iceberg", "files", "added"];
+        assert_eq!(sinks.map(has_time), [true, true, true, true, false, false]);
     }
 
     #[test]
