@@ -12,6 +12,8 @@ use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use weir_core::Settings;
 
+use crate::signature::{SIGNATURE_BYTES_MAX, of_binary};
+
 /// The name of the setting.
 pub const ENCODING: &str = "encoding";
 
@@ -61,8 +63,9 @@ pub fn as_utf8(
     declared: &'static Encoding,
 ) -> io::Result<(Box<dyn Read + Send>, Option<Transcoding>)> {
     let mut front = Vec::new();
-    (&mut bytes).take(MARK_BYTES_MAX as u64).read_to_end(&mut front)?;
-    let encoding = foreign_encoding(&front, declared);
+    (&mut bytes).take(SIGNATURE_BYTES_MAX as u64).read_to_end(&mut front)?;
+    // A binary file keeps the signature by which it is refused.
+    let encoding = foreign_encoding(&front, declared).filter(|_| of_binary(&front).is_none());
     // A pipe cannot be rewound.
     let input = Cursor::new(front).chain(bytes);
     let Some(encoding) = encoding else { return Ok((Box::new(input), None)) };

@@ -122,6 +122,15 @@ fn refusal_of_utf16_without_a_mark_names_the_setting_that_reads_it() {
 }
 
 #[test]
+fn compressed_file_under_a_plain_name_is_refused_in_any_encoding() {
+    for (bytes, format) in [(&b"\x1f\x8b\x08\0abc\n"[..], "gzip"), (b"\xfd7zXZ\0abc\n", "xz")] {
+        let (_directory, path) = file("a.json", bytes);
+        let error = read_rows(&cutting(&path, Some("windows-1252"))).expect_err("is refused");
+        assert!(error.code == "file-no-text" && error.message.contains(format), "{error}");
+    }
+}
+
+#[test]
 fn unknown_encoding_and_that_of_bytes_are_refused() {
     let problems = |name: &str, column: &str, label: &str| {
         let more = [("schema", Value::from(vec![Value::from(column)])), ("encoding", Value::from(label))];

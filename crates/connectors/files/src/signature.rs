@@ -13,10 +13,18 @@ const SIGNATURES: [(&[u8], &str, &str); 7] = [
     (b"Obj\x01", "Avro", "set 'format: avro', or let its name end in .avro"),
 ];
 
-/// The format of a file with these first bytes, and what to do; `None` for text.
-pub fn of_no_text(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
+/// Bytes of the longest signature.
+pub const SIGNATURE_BYTES_MAX: usize = 6;
+
+/// The binary format of a file with these first bytes, and what to do.
+pub fn of_binary(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
     let known = SIGNATURES.iter().find(|(signature, ..)| bytes.starts_with(signature));
-    known.map(|(_, what, cure)| (*what, *cure)).or_else(|| {
+    known.map(|(_, what, cure)| (*what, *cure))
+}
+
+/// The format of a file with these first bytes, and what to do; `None` for text in UTF-8.
+pub fn of_no_text(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
+    of_binary(bytes).or_else(|| {
         // Every other byte of UTF-16 is zero if the text begins with ASCII characters.
         let is_wide = matches!(bytes, [0, a, 0, b, ..] | [a, 0, b, 0, ..] if *a > 0 && *b > 0);
         let cure = "set 'encoding' (in SQL, 'weir.encoding') to utf-16le or utf-16be, or save it as UTF-8";
