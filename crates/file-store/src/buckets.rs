@@ -9,7 +9,9 @@ use object_store::ObjectStore;
 use object_store::path::Path as Key;
 use parking_lot::Mutex;
 use weir_connector_kit::guard::hosts;
+use weir_core::Settings;
 use weir_s3::address::{Cloud, root, split};
+use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
 use weir_s3::{RequestLimits, S3Environment, S3Error, S3Options};
 
 use crate::file::{FileError, JobFile, Place};
@@ -91,4 +93,26 @@ pub fn check_endpoint(url: &str, access: (&S3Options, &S3Environment)) -> Result
         return Ok(());
     };
     hosts::check(&guard, &host).map_err(|reason| S3Error::new(cloud.endpoint_key(), reason))
+}
+
+/// Reads the settings that say how buckets are reached, and records their problems. `keys` has the values of
+/// those that are not given.
+pub fn read_bucket_options(settings: &Settings<'_>, mut keys: BTreeMap<String, String>) -> S3Options {
+    for key in KEYS {
+        let given = match key {
+            S3_PATH_STYLE | S3_ALLOW_HTTP => settings.boolean(key).map(|is_on| is_on.to_string()),
+            _ => settings.text(key),
+        };
+        keys.extend(given.map(|value| (key.to_owned(), value)));
+    }
+    S3Options::from_config(&keys).unwrap_or_else(|error| {
+        let key = KEYS.into_iter().find(|key| *key == error.subject).unwrap_or(S3_ENDPOINT);
+        settings.problem(key, error.reason);
+        S3Options::default()
+    })
+}
+
+/// Whether a path in a bucket has a part between slashes that is empty, `.` or `..`.
+pub fn has_unusable_part(path: &str) -> bool {
+    path.split('/').any(|part| matches!(part, "" | "." | ".."))
 }

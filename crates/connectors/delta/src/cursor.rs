@@ -9,14 +9,17 @@ use arrow_schema::{Field, FieldRef, Schema, SchemaRef};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{BufferShare, OperatorError, Result};
 use weir_connector_kit::pruning::{Extent, NeededPartitions};
-use weir_operator_api::{BadRecord, BufferShare, JsonRows, OperatorError, Result};
+use weir_core::Value;
+use weir_file_store::fit::bad_stored_row;
+use weir_file_store::table_reader::{CursorStep, Found, SplitCursor, without_deleted};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::action::DataFile;
 use crate::columns::{self, Access, convert, type_name};
-use crate::data_file::{FileReader, deleted_rows, partition_value, without_deleted};
-use crate::error::{BAD_RECORD, ROWS_CHANGED, VERSION_LOST};
+use crate::data_file::{FileReader, deleted_rows, partition_value};
+use crate::error::{BAD_RECORD, ROWS_CHANGED, VERSION_LOST, finished, save};
 use crate::settings::SourceSettings;
 use crate::store::Store;
 use crate::version::{Version, actions, commit_path, expired};
@@ -86,18 +89,6 @@ impl Position {
     }
 }
 
-/// What a step has found.
-pub enum Found {
-    Rows(RecordBatch),
-    Bad(BadRecord),
-    /// Nothing, but there is more to look at.
-    Progress,
-    /// The next version does not exist yet.
-    Nothing,
-    AtBound,
-    End,
-}
-
 /// The declared columns as a version has them. If the table is read to correct it and one of them does not
 /// fit, all but the key are null.
 ///
@@ -140,7 +131,7 @@ struct OpenFile {
 
 /// The reading of a split.
 pub struct Cursor {
-    pub position: Position,
+    position: Position,
     /// Where a round of a rebuild stops.
     pub bound: Option<Position>,
     store: Arc<Store>,
@@ -185,7 +176,7 @@ impl Cursor {
     }
 
     /// Goes on a little. The position is then after what it returns.
-    pub fn step(&mut self) -> Result<Found> {
+    fn step(&mut self) -> Result<Found> {
         if self.bound.is_some_and(|bound| self.position.has_reached(&bound)) {
             return Ok(Found::AtBound);
         }
@@ -362,12 +353,14 @@ impl Cursor {
             None => open.reader.next_rows()?.map(|(_, rows)| rows),
         };
         let Some(rows) = rows else { return Ok(self.next_file()) };
-        // A bad record is an event of its own, so that a barrier finds a position before and after it.
         let null = self.first_forbidden_null(&rows, |row| open.deleted.contains(first + row as u64));
         let count_max = self.bound_in_file().map_or(usize::MAX, |bound| (bound.row - first) as usize);
         let count = null.map_or(rows.num_rows(), |(row, _)| row.max(1)).min(count_max);
         let found = match null {
-            Some((0, column)) => Found::Bad(bad_record(&rows.slice(0, 1), column, (file, first))),
+            Some((0, column)) => {
+                let reason = format!("the column '{column}' is declared NOT NULL, and the row has a null");
+                Found::Bad(bad_stored_row(BAD_RECORD, reason, &rows.slice(0, 1), &file.path, first))
+            }
             _ => match without_deleted(rows.slice(0, count), first, &open.deleted)? {
                 live if live.num_rows() == 0 => Found::Progress,
                 live => {
@@ -401,13 +394,26 @@ impl Cursor {
     }
 }
 
-fn bad_record(row: &RecordBatch, column: &str, (file, number): (&DataFile, u64)) -> BadRecord {
-    let mut line = Vec::new();
-    let line = JsonRows::new(row.schema_ref()).write(row, &mut line).ok().map(|()| line.trim_ascii_end());
-    let message = format!("the column '{column}' is declared NOT NULL, and the row has a null");
-    BadRecord {
-        source: Some(file.path.clone()),
-        position: Some(number as i64),
-        ..BadRecord::of_row((BAD_RECORD, message), line, None)
+impl SplitCursor for Cursor {
+    type Position = Position;
+
+    fn position(&self) -> Position {
+        self.position
+    }
+
+    fn save_position(position: &Position) -> Value {
+        save(position)
+    }
+
+    fn open_file_group(&self) -> Option<u64> {
+        self.position.open_version()
+    }
+
+    fn start_step(mut self) -> CursorStep<Cursor> {
+        let step = weir_blocking::spawn(move || {
+            let found = self.step();
+            Ok((self, found))
+        });
+        Box::pin(finished(step))
     }
 }

@@ -16,9 +16,9 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use roaring::RoaringTreemap;
 use uuid::Uuid;
-use weir_file_store::{JobFile, ParquetEncoder};
+use weir_connector_api::{OperatorError, Result};
+use weir_file_store::{JobFile, ParquetEncoder, has_few_repeats};
 use weir_formats::parquet::{LegacyCalendar, with_counted_rows};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::action::{DataFile, DeletionVector, PartitionValues};
 use crate::columns::{self, convert};
@@ -42,8 +42,6 @@ pub struct FileWriter {
 
 impl FileWriter {
     pub fn new(schema: SchemaRef) -> Result<FileWriter> {
-        // Nearly all measurements and times differ, so a dictionary of them only costs time.
-        let has_few_repeats = |of: &DataType| of.is_floating() || matches!(of, DataType::Timestamp(..));
         let writer = ParquetEncoder::new(Arc::clone(&schema), has_few_repeats)?;
         Ok(FileWriter { schema, writer, statistics: Statistics::default() })
     }
@@ -292,13 +290,4 @@ pub fn deleted_rows(store: &Store, file: &DataFile) -> Result<RoaringTreemap> {
         Some(path) => store.unread(path, &error),
         None => store.failed(&format!("read the deletion vector of '{}'", file.path), &error),
     })
-}
-
-/// The rows that are not deleted, of a batch that begins with the row `first`.
-pub fn without_deleted(rows: RecordBatch, first: u64, deleted: &RoaringTreemap) -> Result<RecordBatch> {
-    if deleted.is_empty() {
-        return Ok(rows);
-    }
-    let is_live = Vec::from_iter((first..).take(rows.num_rows()).map(|row| !deleted.contains(row)));
-    Ok(arrow_select::filter::filter_record_batch(&rows, &is_live.into())?)
 }

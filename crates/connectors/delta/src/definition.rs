@@ -7,7 +7,8 @@ use arrow_schema::{Fields, Schema};
 use delta_kernel::table_features::TableFeature;
 use serde_json::{Value as Json, json};
 use uuid::Uuid;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
+use weir_file_store::fit::column_risks;
 
 use crate::columns::{self, Access, type_name};
 use crate::commit::{TRIES_MAX, contended};
@@ -144,15 +145,12 @@ fn new_columns(version: &Version, settings: &SinkSettings, input: &Schema) -> Re
 
 /// What a person should know before the sink writes to this table.
 pub fn risks(version: &Version, input: &Schema) -> Result<Vec<String>> {
-    let (table, name) = (version.schema()?, &version.store.name);
-    let missing = |from: &Schema, within: &Schema| {
-        let names = from.fields().iter().map(|field| field.name().as_str());
-        Vec::from_iter(names.filter(|name| columns::position(within.fields(), name).is_none())).join(", ")
-    };
-    let risks = [
-        (missing(input, &table), "gets these new columns"),
-        (missing(&table, input), "has more columns than the sink, whose rows have null in them"),
-    ];
-    let risks = risks.into_iter().filter(|(columns, _)| !columns.is_empty());
-    Ok(risks.map(|(columns, risk)| format!("the Delta table '{name}' {risk}: {columns}")).collect())
+    let table = version.schema()?;
+    let name = format!("the Delta table '{}'", version.store.name);
+    Ok(column_risks(name, &missing_names(input, &table), &missing_names(&table, input)))
+}
+
+fn missing_names<'a>(from: &'a Schema, within: &Schema) -> Vec<&'a str> {
+    let names = from.fields().iter().map(|field| field.name().as_str());
+    names.filter(|name| columns::position(within.fields(), name).is_none()).collect()
 }

@@ -8,15 +8,14 @@ use std::time::Duration;
 use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, Field, Schema};
 use object_store::ObjectMeta;
+use weir_connector_api::{CommitContext, Result};
 use weir_file_store::is_unfinished;
 use weir_file_store::merges::{FileFigures, TARGETS_PER_ROUND, merges};
-use weir_operator_api::{CommitContext, Result};
+use weir_file_store::table_reader::without_deleted;
 
 use crate::action::{DataFile, Effect, PartitionValues};
 use crate::commit::TRIES_MAX;
-use crate::data_file::{
-    BATCH_ROWS, FileReader, FileWriter, deleted_rows, is_own, path_prefix, vector_path, without_deleted,
-};
+use crate::data_file::{BATCH_ROWS, FileReader, FileWriter, deleted_rows, is_own, path_prefix, vector_path};
 use crate::settings::SinkSettings;
 use crate::store::{LOG, Store};
 use crate::version::{self, FILE_RETENTION, LOG_RETENTION, Version, of_kernel};

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use arrow_schema::{DataType, Schema, SchemaRef};
+use weir_connector_api::places::{DataSet, Places};
 use weir_connector_kit::pruning::NeededPartitions;
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
 use weir_core::{Settings, Value, data_type};
+use weir_file_store::{has_unusable_part, read_bucket_options};
 use weir_formats::parquet::TableTypes;
-use weir_operator_api::places::{DataSet, Places};
 use weir_s3::S3Options;
 use weir_s3::address::{canonical, is_bucket, split};
-use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
 
 use crate::action::PartitionValues;
 use crate::columns;
@@ -36,9 +36,8 @@ impl Location {
     /// Reads it, and records problems.
     pub fn read(settings: &Settings<'_>) -> Location {
         let path = canonical(settings.required_text("table_path"));
-        let has_gaps = |rest: &str| rest.split('/').any(|part| matches!(part, "" | "." | ".."));
         let problem = match split(path.trim_end_matches('/')) {
-            Ok((_, rest)) if !rest.is_empty() && has_gaps(rest) => {
+            Ok((_, rest)) if !rest.is_empty() && has_unusable_part(rest) => {
                 Some("it has a part between slashes that is empty, '.' or '..'".to_owned())
             }
             Err(error) if is_bucket(&path) => Some(error.to_string()),
@@ -48,16 +47,7 @@ impl Location {
             _ => None,
         };
         problem.into_iter().for_each(|reason| settings.problem("table_path", reason));
-        let given = |key: &str| match key {
-            S3_PATH_STYLE | S3_ALLOW_HTTP => Some((key.to_owned(), settings.boolean(key)?.to_string())),
-            _ => Some((key.to_owned(), settings.text(key)?)),
-        };
-        let s3 = S3Options::from_config(&KEYS.into_iter().filter_map(given).collect());
-        let s3 = s3.unwrap_or_else(|error| {
-            let key = KEYS.into_iter().find(|key| *key == error.subject).unwrap_or(S3_ENDPOINT);
-            settings.problem(key, error.reason);
-            S3Options::default()
-        });
+        let s3 = read_bucket_options(settings, BTreeMap::new());
         Location { path, s3, zone: TimeZone::read(settings) }
     }
 }
@@ -248,7 +238,7 @@ impl SourceSettings {
             is_time_ordered,
             needed,
             poll_interval,
-            target_key: weir_operator_api::reconcile::target_key(settings),
+            target_key: weir_connector_api::reconcile::target_key(settings),
             round: ServedSplits::read(settings),
         })
     }

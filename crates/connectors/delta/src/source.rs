@@ -1,26 +1,21 @@
-//! The source `delta_source`: its factory, and the reader that drives cursors without blocking its task.
+//! The source `delta_source`: its factory, and its splits.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::future::pending;
-use std::pin::Pin;
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::task::JoinHandle;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::{SourceProperties, WatermarkHold};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{MemoryBudget, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_connector_kit::served_splits::ServedSplits;
-use weir_core::{Batch, Clock, Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::RehearsalInput;
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{
-    MemoryBudget, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, SplitStart, Stall,
-};
+use weir_core::{Settings, SplitIndex, Value};
+use weir_file_store::table_reader::{TableReader, TableReading};
 use weir_s3::S3Environment;
 
-use crate::cursor::{Cursor, Found, Position, Seen, Share, stored_columns};
+use crate::cursor::{Cursor, Position, Seen, Share, stored_columns};
 use crate::error::{VERSION_LOST, finished, restore, save};
 use crate::settings::{SourceSettings, Start, places};
 use crate::store::Store;
@@ -45,40 +40,43 @@ struct ConfiguredDeltaSource {
     environment: Option<S3Environment>,
 }
 
-weir_connector_kit::source_factory!(DeltaSource, ConfiguredDeltaSource);
+impl SourceFactory for DeltaSource {
+    fn kind(&self) -> &'static str {
+        "delta_source"
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        let settings = SourceSettings::read(settings)?;
+        Some(Box::new(ConfiguredDeltaSource { settings, environment: self.environment.clone() }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(self)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for ConfiguredDeltaSource {
-    type Factory = DeltaSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        takes_store_keys: |settings| {
-            settings.get("table_path").and_then(Value::as_text).is_some_and(weir_s3::address::is_bucket)
-        },
-        holds_watermark: Some(|source| !source.settings.is_time_ordered),
-        ..SourceKind::new("delta_source", places)
-    };
-
-    fn configure(factory: &DeltaSource, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self { settings: SourceSettings::read(settings)?, environment: factory.environment.clone() })
+impl Source for ConfiguredDeltaSource {
+    fn describe(&self) -> SourceProperties {
+        let settings = &self.settings;
+        SourceProperties {
+            // A follower has one split, so that its rows keep the order of the versions.
+            parallelism_max: settings.follows.then_some(1),
+            takes_store_keys: weir_s3::address::is_bucket(&settings.location.path),
+            watermark_hold: (!settings.is_time_ordered).then_some(WatermarkHold::AnyTime),
+            ..SourceProperties::new(Arc::clone(&settings.schema), !settings.follows)
+        }
     }
 
-    fn replay(factory: &DeltaSource) -> Option<&dyn Replay> {
-        Some(factory)
-    }
-
-    fn describe(self) -> SourceProperties {
-        let SourceSettings { schema, follows, .. } = self.settings;
-        // A follower has one split, so that its rows keep the order of the versions.
-        let parallelism_max = follows.then_some(1);
-        SourceProperties { schema, is_bounded: !follows, can_project: false, parallelism_max }
-    }
-
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         if let Some(splits) = self.settings.round.as_ref().and_then(ServedSplits::unread) {
             return Ok(splits);
         }
-        let Self { settings, environment } = self;
+        let Self { settings, environment } = *self;
         finished(weir_blocking::spawn(move || {
             let store = Store::open(&settings.location, environment.as_ref())?;
             if settings.target_key.is_some() && Version::newest(&store)?.is_none() {
@@ -114,18 +112,22 @@ impl ConfiguredSource for ConfiguredDeltaSource {
         .await
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         for description in descriptions {
             if restore::<Share>(description)?.follows != self.settings.follows {
                 let message = "the Delta source had another mode at the checkpoint: keep that, or start anew";
-                return Err(weir_operator_api::OperatorError::user("state-incompatible", message));
+                return Err(weir_connector_api::OperatorError::user("state-incompatible", message));
             }
         }
         Ok(())
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], _on_mirror: OnMirror) -> Result<Outlook> {
-        let Self { settings, environment } = self;
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
+        let Self { settings, environment } = *self;
         let splits = splits.to_vec();
         finished(weir_blocking::spawn(move || {
             let store = Store::open(&settings.location, environment.as_ref())?;
@@ -144,41 +146,30 @@ impl ConfiguredSource for ConfiguredDeltaSource {
         .await
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        crate::rehearsal::input(self.settings.start, rehearsal).await
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        crate::rehearsal::input(self.settings.start, request).await
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        let Self { settings, environment } = self;
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        let Self { settings, environment } = *self;
         let location = settings.location.clone();
         let store =
             finished(weir_blocking::spawn(move || Store::open(&location, environment.as_ref()))).await?;
-        let (mut waiting, mut splits) = (VecDeque::new(), Vec::new());
+        let mut cursors = VecDeque::new();
         for split in &context.splits {
-            let (share, position) = place_of(split)?;
             let rows = (&settings, context.batch_rows.max(1));
-            let mut cursor =
-                Cursor::new(Arc::clone(&store), (share, position), rows, context.memory.buffer());
+            let mut cursor = Cursor::new(Arc::clone(&store), place_of(split)?, rows, context.memory.buffer());
             if let Some(served) = settings.round.as_ref().and_then(|round| round.unfinished(split.index)) {
                 cursor.bound = Some(place_of(served)?.1);
             }
-            waiting.push_back(cursor);
-            splits.push((split.index, position));
+            cursors.push_back(cursor);
         }
-        let (clock, poll_interval) = (context.clock, settings.poll_interval);
-        let reader = DeltaReader {
-            stall: (!settings.is_time_ordered).then(Stall::default),
-            splits,
-            finished_count: 0,
-            at_bound: settings.round.is_some().then(BTreeSet::new),
-            waiting,
-            step: None,
-            pause: None,
-            clock,
-            poll_interval,
+        let reading = TableReading {
+            poll_interval: settings.poll_interval,
+            is_time_ordered: settings.is_time_ordered,
+            is_in_round: settings.round.is_some(),
         };
-        reader.hold_watermark();
-        Ok(Box::new(reader))
+        Ok(Box::new(TableReader::new(cursors, reading, &context)))
     }
 }
 
@@ -187,100 +178,4 @@ pub(crate) fn place_of(split: &Split) -> Result<(Share, Position)> {
     let share: Share = restore(&split.description)?;
     let position = split.position.as_ref().map_or(Ok(share.start), restore)?;
     Ok((share, position))
-}
-
-/// Reads its splits one after the other.
-struct DeltaReader {
-    /// Each with its position after the last event.
-    splits: Vec<(SplitIndex, Position)>,
-    finished_count: usize,
-    /// In a round of a rebuild: those of the finished splits that go on after it.
-    at_bound: Option<BTreeSet<SplitIndex>>,
-    /// The cursors of the unfinished splits, except the one that `step` has.
-    waiting: VecDeque<Cursor>,
-    /// It outlives a call of `next` that is dropped, and so does `pause`.
-    step: Option<JoinHandle<Result<(Cursor, Found)>>>,
-    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    clock: Arc<dyn Clock>,
-    poll_interval: Duration,
-    /// Absent if the files follow each other in event time.
-    stall: Option<Stall>,
-}
-
-impl DeltaReader {
-    /// The files of a version overlap in time, so the first would make the rows of the others late.
-    fn hold_watermark(&self) {
-        if let Some((stall, (_, position))) = self.stall.as_ref().zip(self.splits.get(self.finished_count)) {
-            stall.hold_watermark(position.open_version());
-        }
-    }
-
-    fn start_step(&mut self) {
-        if self.step.is_none() {
-            self.step = self
-                .waiting
-                .pop_front()
-                .map(|mut cursor| weir_blocking::spawn(move || cursor.step().map(|found| (cursor, found))));
-        }
-    }
-}
-
-#[async_trait]
-impl SourceReader for DeltaReader {
-    async fn next(&mut self) -> Result<SourceEvent> {
-        loop {
-            if let Some(pause) = &mut self.pause {
-                pause.await;
-                self.pause = None;
-            }
-            self.start_step();
-            let Some(step) = &mut self.step else {
-                return if self.at_bound.is_some() { pending().await } else { Ok(SourceEvent::EndOfInput) };
-            };
-            let (cursor, found) = finished(step).await?;
-            self.step = None;
-            let (split, position) = &mut self.splits[self.finished_count];
-            *position = cursor.position;
-            let split = *split;
-            self.hold_watermark();
-            if !matches!(found, Found::End | Found::AtBound) {
-                self.waiting.push_front(cursor);
-            }
-            match found {
-                Found::Rows(rows) => {
-                    // The next rows are decoded while the task works on these.
-                    self.start_step();
-                    return Ok(SourceEvent::Batch(Batch::of_split(rows, split, self.clock.wall_unix_us())));
-                }
-                Found::Bad(record) => return Ok(SourceEvent::Bad(vec![record])),
-                Found::Progress => {}
-                Found::Nothing => self.pause = Some(self.clock.sleep(self.poll_interval)),
-                Found::End | Found::AtBound => {
-                    if let (Found::AtBound, Some(at_bound)) = (found, &mut self.at_bound) {
-                        at_bound.insert(split);
-                    }
-                    self.finished_count += 1;
-                    return Ok(SourceEvent::SplitFinished(split));
-                }
-            }
-        }
-    }
-
-    fn positions(&self) -> Result<Vec<SplitPosition>> {
-        let position = |(index, (split, position)): (usize, &(SplitIndex, Position))| SplitPosition {
-            split: *split,
-            position: Some(save(position)),
-            is_finished: index < self.finished_count
-                && !self.at_bound.as_ref().is_some_and(|held| held.contains(split)),
-        };
-        Ok(self.splits.iter().enumerate().map(position).collect())
-    }
-
-    fn stall(&self) -> Stall {
-        self.stall.clone().unwrap_or_default()
-    }
-
-    fn split_start(&self, _split: &Split) -> SplitStart {
-        if self.splits.len() > 1 { SplitStart::InTurn } else { SplitStart::Now }
-    }
 }

@@ -7,22 +7,23 @@ use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use weir_connector_api::sink::{Lull, SinkState};
+use weir_connector_api::{
+    BadRecord, CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, Result,
+    SinkContext, SinkCut, SinkWriter,
+};
 use weir_core::{
     AttemptNumber, Batch, CheckpointId, Clock, FencingToken, Incarnation, JobId, Settings, SubtaskIndex,
     Value,
 };
-use weir_operator_api::sink::{Lull, SinkState};
-use weir_operator_api::{
-    BadRecord, CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, Result,
-    SinkContext, SinkCut, SinkFactory, SinkWriter,
-};
+use weir_file_store::table_reader::without_deleted;
 use weir_s3::S3Environment;
 use weir_testkit::source_contract::{SettingsMap, lines};
-use weir_testkit::{FakeClock, SystemClock, sink_contract};
+use weir_testkit::{FakeClock, SystemClock, TestSink, sink_contract};
 
 use crate::DeltaSink;
 use crate::action::{Action, DataFile};
-use crate::data_file::{FileReader, deleted_rows, without_deleted};
+use crate::data_file::{FileReader, deleted_rows};
 use crate::settings::Location;
 use crate::store::Store;
 use crate::version::{Version, commit_path};

@@ -9,15 +9,15 @@ use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch};
 use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use async_trait::async_trait;
 use bytes::Bytes;
+use weir_connector_api::sink::SinkState;
+use weir_connector_api::{
+    CommitControl, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkWriter, target,
+};
 use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
 use weir_core::{Batch, Clock};
 use weir_file_store::changes::{Change, Gathered, comparable, last_changes};
+use weir_file_store::fit::keep_fitting_rows;
 use weir_file_store::{PartitionedWriter, RowPlace, TableFiles};
-use weir_operator_api::sink::SinkState;
-use weir_operator_api::{
-    BadRecord, CommitControl, JsonRows, OperatorError, PreparedOutput, Result, SinkContext, SinkCut,
-    SinkWriter, target,
-};
 
 use crate::action::{DataFile, PartitionValues};
 use crate::columns::{self, convert, partition_value};
@@ -175,30 +175,14 @@ impl DeltaWriter {
         Ok(())
     }
 
-    fn keep(&mut self, gathered: Gathered) {
+    /// Gathers all rows, or none.
+    ///
+    /// **Errors**: why the table cannot hold one of them.
+    fn keep(&mut self, batch: &Batch) -> Result<(), String> {
+        let gathered = self.layout.converted(batch)?;
         // Sorting rows into files takes some words for each.
         self.files.hold(gathered.rows.clone(), 48 * gathered.rows.num_rows());
         self.gathered.push(gathered);
-    }
-
-    /// Gathers the rows that the table can hold. Halving finds the others. `start` numbers the first row.
-    fn gather(&mut self, batch: &Batch, start: usize, refused: &mut Vec<Refusal>) -> Result<()> {
-        let count = batch.num_rows();
-        match self.layout.converted(batch) {
-            Ok(gathered) => self.keep(gathered),
-            Err(reason) if count == 1 => {
-                let row = batch.records.project(&self.layout.inputs)?;
-                let mut line = Vec::new();
-                let line = JsonRows::new(row.schema_ref()).write(&row, &mut line).ok().map(|()| line);
-                let line = line.as_deref().map(<[u8]>::trim_ascii_end);
-                let record = BadRecord::of_row((BAD_RECORD, reason), line, batch.source_record(0));
-                refused.push(Refusal { row: start, record });
-            }
-            Err(_) => {
-                self.gather(&batch.slice(0, count / 2), start, refused)?;
-                self.gather(&batch.slice(count / 2, count - count / 2), start + count / 2, refused)?;
-            }
-        }
         Ok(())
     }
 
@@ -232,11 +216,10 @@ impl ChangeWriter for DeltaWriter {
                                rows: start the job without the checkpoint";
                 return Err(OperatorError::user("state-incompatible", message));
             }
-            if let Ok(gathered) = self.layout.converted(&batch) {
-                self.keep(gathered);
-            } else {
+            if self.keep(&batch).is_err() {
                 self.follow_definition(batch.records.schema_ref()).await?;
-                self.gather(&batch, 0, &mut refused)?;
+                let shown = self.layout.inputs.clone();
+                refused = keep_fitting_rows(&batch, BAD_RECORD, &shown, |part| self.keep(part))?;
             }
         }
         if self.files.is_full() {

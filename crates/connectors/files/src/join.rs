@@ -16,12 +16,12 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use parquet::basic::Compression;
 use parquet::file::reader::ChunkReader;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::RESTORE_PATH;
-use weir_file_store::usual_parquet_codec;
+use weir_file_store::{parquet_stream_writer, usual_parquet_codec};
 use weir_formats::parquet::with_maps;
-use weir_operator_api::{OperatorError, Result};
 
-use crate::part::{parquet_properties, sink_io};
+use crate::part::sink_io;
 use crate::private;
 use crate::sink_state::{FilePart, part_path};
 use crate::storage::{FinishedFile, OutputFile, OutputStorage, OutputStorages};
@@ -128,12 +128,7 @@ impl PartJoiner {
                 let writer = match &mut writer {
                     Some(writer) => writer,
                     None => {
-                        let out = self.create(whole)?;
-                        let new = ArrowWriter::try_new(
-                            out,
-                            rows.schema(),
-                            Some(parquet_properties(rows.schema_ref(), codec)),
-                        );
+                        let new = parquet_stream_writer(self.create(whole)?, rows.schema(), codec);
                         writer.insert(new.map_err(|error| sink_io("create", whole, error))?)
                     }
                 };

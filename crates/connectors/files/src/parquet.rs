@@ -14,10 +14,11 @@ use parquet::basic::Compression;
 use parquet::file::FOOTER_SIZE;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
 use tokio::task::JoinHandle;
+use weir_connector_api::{BadRecord, OperatorError, Result};
 use weir_core::{Provenance, ProvenanceBuilder, SourceRecord};
+use weir_file_store::fit::json_line;
 use weir_formats::BATCH_BYTES_MAX;
 use weir_formats::parquet::{ColumnPlan, ConvertedRows, LegacyCalendar, with_all_times, with_counted_rows};
-use weir_operator_api::{BadRecord, JsonRows, OperatorError, Result};
 
 use crate::input::{Input, InputFile, Reading};
 use crate::position::{ContentCheck, FilePosition, ResumePoint, file_changed};
@@ -120,15 +121,12 @@ impl ParquetSplit {
 
     fn bad_record(&self, rows: &RecordBatch, (first, row): (u64, usize), reason: &str) -> (BadRecord, u64) {
         let start = first + row as u64;
-        let mut text = Vec::new();
-        // Some types of other programs have no text.
-        let original = JsonRows::new(rows.schema_ref()).write(&rows.slice(row, 1), &mut text).ok();
         let bad = BadRecord {
             code: CODE,
             message: format!("record {}: {reason}", start + 1),
             source: Some(self.path.clone()),
             position: Some(start as i64 + 1),
-            original: original.map(|()| BadRecord::original_text(text.trim_ascii_end())),
+            original: json_line(&rows.slice(row, 1)).as_deref().map(BadRecord::original_text),
             refused: None,
         };
         (bad, start)

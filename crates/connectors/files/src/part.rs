@@ -5,21 +5,15 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use arrow_array::RecordBatch;
-use arrow_schema::{DataType, Schema, SchemaRef};
+use arrow_schema::SchemaRef;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression as ParquetCompression;
-use parquet::file::properties::WriterProperties;
+use weir_connector_api::{OperatorError, Result};
+use weir_file_store::parquet_stream_writer;
 use weir_formats::parquet::with_maps;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::compression::{CompressedWriter, Compression};
 use crate::storage::{FinishedFile, OutputFile, OutputStorage};
-
-/// Rows after which a Parquet file starts a new row group.
-const ROW_GROUP_ROWS: usize = 256 * 1024;
-/// Estimated bytes after which it does. A writer buffers a whole row group, and wide rows once took
-/// gigabytes.
-const ROW_GROUP_BYTES: usize = 64 * 1024 * 1024;
 
 /// The paths of a part.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,22 +40,6 @@ pub enum PartKind {
     Text(Compression),
     /// Parquet with the columns of this schema.
     Parquet(SchemaRef, ParquetCompression),
-}
-
-/// How Parquet with these columns is written. Measurements and times get no dictionary: nearly all of their
-/// values differ, and looking each up took longer than all else that is done to it.
-pub fn parquet_properties(schema: &Schema, codec: ParquetCompression) -> WriterProperties {
-    let mut properties = WriterProperties::builder();
-    for field in schema.fields() {
-        if field.data_type().is_floating() || matches!(field.data_type(), DataType::Timestamp(_, _)) {
-            properties = properties.set_column_dictionary_enabled(field.name().as_str().into(), false);
-        }
-    }
-    properties
-        .set_compression(codec)
-        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
-        .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
-        .build()
 }
 
 /// Makes a directory and its parents, durably.
@@ -114,8 +92,7 @@ impl PartWriter {
             PartKind::Text(compression) => PartBody::Text(compression.writer(file).map_err(failed)?),
             PartKind::Parquet(schema, codec) => {
                 let schema = with_maps(&RecordBatch::new_empty(schema))?.schema();
-                let properties = parquet_properties(&schema, codec);
-                let writer = ArrowWriter::try_new(file, schema, Some(properties));
+                let writer = parquet_stream_writer(file, schema, codec);
                 PartBody::Parquet(Box::new(
                     writer.map_err(|error| sink_io("create", &paths.in_progress, error))?,
                 ))

@@ -6,8 +6,9 @@ use reqwest::Url;
 use reqwest::header::{HeaderName, HeaderValue};
 use weir_connector_spec::{Declared, written_secret};
 use weir_core::{Settings, Value};
+use weir_file_store::read_bucket_options;
 use weir_s3::S3Options;
-use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
+use weir_s3::options::S3_ALLOW_HTTP;
 
 use crate::aws::{GLUE, S3_TABLES, SIGNING_SETTINGS, SignedCatalog};
 use crate::error::TableName;
@@ -243,18 +244,7 @@ fn table_name(settings: &Settings<'_>, own: Declared<'_, '_>) -> TableName {
 
 /// A table's own key may sign for the plain endpoint that the table names, as in Flink.
 fn s3_options(settings: &Settings<'_>, has_own_key: bool) -> S3Options {
-    let mut keys = BTreeMap::from([(S3_ALLOW_HTTP.to_owned(), has_own_key.to_string())]);
-    for key in KEYS {
-        let is_switch = [S3_PATH_STYLE, S3_ALLOW_HTTP].contains(&key);
-        let given =
-            if is_switch { settings.boolean(key).map(|is| is.to_string()) } else { settings.text(key) };
-        keys.extend(given.map(|value| (key.to_owned(), value)));
-    }
-    S3Options::from_config(&keys).unwrap_or_else(|error| {
-        let key = KEYS.into_iter().find(|key| *key == error.subject);
-        settings.problem(key.unwrap_or(S3_ENDPOINT), error.reason);
-        S3Options::default()
-    })
+    read_bucket_options(settings, BTreeMap::from([(S3_ALLOW_HTTP.to_owned(), has_own_key.to_string())]))
 }
 
 #[cfg(test)]

@@ -8,25 +8,28 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow_schema::{FieldRef, Fields, Schema};
-use arrow_select::filter::filter_record_batch;
 use arrow_select::take::take;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-use weir_operator_api::{BadRecord, BufferShare, Result};
+use weir_connector_api::{BufferShare, Result};
+use weir_core::Value;
+use weir_file_store::fit::bad_stored_row;
+use weir_file_store::table_reader::{CursorStep, Found, SplitCursor, without_deleted};
 
 use crate::catalog::Table;
 use crate::columns::{Conversion, id_of, stored};
-use crate::error::BAD_RECORD;
+use crate::error::{BAD_RECORD, save};
 use crate::parquet_file::ParquetFile;
 use crate::partition::column_of;
 use crate::route::{Increments, Next, Route, Stage};
 use crate::scan::{DELETED_PATH_ID, DELETED_ROW_ID, Pin, Scan, Task};
-use crate::writer::json_line;
 
 /// Deletes that are decoded at once.
 pub const DELETE_ROWS: usize = 8192;
+/// The group of files for which the watermark waits, unless a follower reads those that a snapshot adds.
+pub const ALL_FILES: u64 = 0;
 
 /// What a split reads. Checkpoints contain it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,18 +79,6 @@ impl Position {
     }
 }
 
-/// What a step has found.
-pub enum Found {
-    Rows(RecordBatch),
-    Bad(BadRecord),
-    /// Nothing, but the stage has changed.
-    Progress,
-    /// The next snapshot does not exist yet.
-    Nothing,
-    AtBound,
-    End,
-}
-
 /// Some columns of all rows of a data file, as a [`Conversion`] takes them.
 pub struct DataRows {
     pub path: String,
@@ -105,7 +96,7 @@ struct OpenFile {
 
 /// The reading of a split.
 pub struct Cursor {
-    pub position: Position,
+    position: Position,
     /// Where a round of a rebuild stops.
     pub bound: Option<Position>,
     route: Route,
@@ -139,7 +130,7 @@ impl Cursor {
         Arc::clone(&self.route.table)
     }
 
-    pub fn stage(&self) -> Stage {
+    fn stage(&self) -> Stage {
         self.position.stage.unwrap_or(self.route.start())
     }
 
@@ -151,7 +142,7 @@ impl Cursor {
     }
 
     /// Goes on to the next rows or the next stage. The position is then after what it returns.
-    pub async fn step(&mut self) -> Result<Found> {
+    async fn step(&mut self) -> Result<Found> {
         let next = match self.stage() {
             _ if self.is_at_bound() => return Ok(Found::AtBound),
             Stage::After(read) => match self.route.after(read).await? {
@@ -243,6 +234,34 @@ impl Cursor {
     }
 }
 
+impl SplitCursor for Cursor {
+    type Position = Position;
+
+    fn position(&self) -> Position {
+        self.position
+    }
+
+    fn save_position(position: &Position) -> Value {
+        save(position)
+    }
+
+    /// A follower waits for the files of one snapshot, and any other source for all.
+    fn open_file_group(&self) -> Option<u64> {
+        match self.stage() {
+            Stage::After(_) if self.route.settings.is_streaming => None,
+            Stage::Within(id) if self.route.settings.is_streaming => Some(id as u64),
+            _ => Some(ALL_FILES),
+        }
+    }
+
+    fn start_step(mut self) -> CursorStep<Cursor> {
+        Box::pin(async move {
+            let found = self.step().await;
+            Ok((self, found))
+        })
+    }
+}
+
 impl DataRows {
     /// `rows` are the first one to read, and how many are read at once.
     pub async fn open(scan: &Scan, task: &Task, conversion: &Conversion, rows: (u64, usize)) -> Result<Self> {
@@ -299,32 +318,22 @@ impl DataRows {
 }
 
 impl OpenFile {
-    /// Moves `first` past these rows, or puts their halves back if one of them does not fit. A bad record is
-    /// an event of its own, so that a barrier finds a position before and after it.
+    /// Moves `first` past these rows, or puts their halves back if one of them does not fit.
     fn judge(&mut self, scan: &Scan, rows: &RecordBatch, first: &mut u64) -> Result<Option<Found>> {
         let count = rows.num_rows();
-        let numbers = *first..*first + count as u64;
-        let live = match self.deleted.is_empty() {
-            true => rows.clone(),
-            false => {
-                let is_live = Vec::from_iter(numbers.clone().map(|row| !self.deleted.contains(row)));
-                filter_record_batch(rows, &BooleanArray::from(is_live))?
-            }
-        };
+        let live = without_deleted(rows.clone(), *first, &self.deleted)?;
         let found = match scan.conversion.apply(&live) {
             Ok(rows) => (rows.num_rows() > 0).then_some(Found::Rows(rows)),
-            Err(reason) if count == 1 => Some(Found::Bad(BadRecord {
-                source: Some(self.rows.path.clone()),
-                position: Some(*first as i64),
-                ..BadRecord::of_row((BAD_RECORD, reason), json_line(rows).as_deref(), None)
-            })),
+            Err(reason) if count == 1 => {
+                Some(Found::Bad(bad_stored_row(BAD_RECORD, reason, rows, &self.rows.path, *first)))
+            }
             Err(_) => {
                 self.decoded.push_front(rows.slice(count / 2, count - count / 2));
                 self.decoded.push_front(rows.slice(0, count / 2));
                 return Ok(None);
             }
         };
-        *first = numbers.end;
+        *first += count as u64;
         Ok(found)
     }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use arrow_schema::Fields;
 use iceberg::spec::{FormatVersion, NestedFieldRef, Transform};
 use serde_json::{Value as Json, json};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type;
-use weir_operator_api::{OperatorError, Result};
+use weir_file_store::fit::column_risks;
 
 use crate::catalog::{Catalog, METADATA_PATH_KEY, TRIES_MAX, Table};
 use crate::columns;
@@ -199,12 +200,8 @@ pub fn spelled(transform: Transform, column: &str) -> String {
 pub fn risks(table: &Table, input: &Fields, added: &Fields) -> Vec<String> {
     let columns = table.metadata.current_schema().as_struct().fields().iter();
     let unwritten = columns.map(|column| column.name.as_str()).filter(|name| input.find(name).is_none());
-    let risks = [
-        ("gets these new columns", Vec::from_iter(added.iter().map(|field| field.name().as_str()))),
-        ("has more columns than the sink, whose rows have null in them", unwritten.collect()),
-    ];
-    let risks = risks.into_iter().filter(|(_, names)| !names.is_empty());
-    risks.map(|(risk, names)| format!("{} {risk}: {}", table.name, names.join(", "))).collect()
+    let added = Vec::from_iter(added.iter().map(|field| field.name().as_str()));
+    column_risks(&table.name, &added, &Vec::from_iter(unwritten))
 }
 
 /// What the sink declares in another way than the table, which it does not change.

@@ -1,26 +1,24 @@
-//! The source `iceberg_source`: its factory, and the reader that drives its cursors one after the other.
+//! The source `iceberg_source`: its factory, and its splits.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::future::pending;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::future::{BoxFuture, OptionFuture};
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
-use weir_connector_kit::served_splits::ServedSplits;
-use weir_core::{Batch, Clock, Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput};
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{
-    MemoryBudget, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
-    SplitStart, Stall,
+use weir_connector_api::connector::{SourceProperties, WatermarkHold};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest};
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{
+    MemoryBudget, OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split,
 };
+use weir_connector_kit::served_splits::ServedSplits;
+use weir_core::{Settings, SplitIndex, Value};
+use weir_file_store::table_reader::{TableReader, TableReading};
 use weir_s3::S3Environment;
 
 use crate::catalog::{Catalog, Table};
-use crate::cursor::{Cursor, Found, Position, Share};
+use crate::cursor::{ALL_FILES, Cursor, Position, Share};
 use crate::default_namespace;
 use crate::error::{SNAPSHOT_LOST, restore, save};
 use crate::route::{Increments, Route, Stage};
@@ -41,6 +39,11 @@ impl IcebergSource {
     /// Uses these credentials, and not those of the process.
     pub fn with(environment: S3Environment) -> IcebergSource {
         IcebergSource { environment: Some(environment) }
+    }
+
+    pub(crate) fn parse(&self, settings: &Settings<'_>) -> Option<ConfiguredIcebergSource> {
+        let settings = Arc::new(SourceSettings::read(settings)?);
+        Some(ConfiguredIcebergSource { settings, environment: self.environment.clone() })
     }
 }
 
@@ -101,39 +104,39 @@ pub(crate) fn place_of(split: &Split) -> Result<(Share, Position)> {
     Ok((restore(&split.description)?, split.position.as_ref().map(restore).transpose()?.unwrap_or_default()))
 }
 
-weir_connector_kit::source_factory!(IcebergSource, ConfiguredIcebergSource);
+impl SourceFactory for IcebergSource {
+    fn kind(&self) -> &'static str {
+        "iceberg_source"
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(self.parse(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(self)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for ConfiguredIcebergSource {
-    type Factory = IcebergSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        // Only the catalog knows whether the table is in a bucket.
-        takes_store_keys: |_| true,
-        holds_watermark: Some(|source| !source.settings.is_time_ordered),
-        ..SourceKind::new("iceberg_source", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(factory: &IcebergSource, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self {
-            settings: Arc::new(SourceSettings::read(settings)?),
-            environment: factory.environment.clone(),
-        })
+impl Source for ConfiguredIcebergSource {
+    fn describe(&self) -> SourceProperties {
+        let settings = &self.settings;
+        SourceProperties {
+            // A follower has one split, so that its rows keep the order of the snapshots.
+            parallelism_max: settings.is_streaming.then_some(1),
+            // Only the catalog knows whether the table is in a bucket.
+            takes_store_keys: true,
+            watermark_hold: (!settings.is_time_ordered).then_some(WatermarkHold::AnyTime),
+            ..SourceProperties::new(Arc::clone(&settings.schema), !settings.is_streaming)
+        }
     }
 
-    fn replay(factory: &IcebergSource) -> Option<&dyn Replay> {
-        Some(factory)
-    }
-
-    fn describe(self) -> SourceProperties {
-        let schema = Arc::clone(&self.settings.schema);
-        let is_bounded = !self.settings.is_streaming;
-        // A follower has one split, so that its rows keep the order of the snapshots.
-        let parallelism_max = self.settings.is_streaming.then_some(1);
-        SourceProperties { schema, is_bounded, can_project: false, parallelism_max }
-    }
-
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         if let Some(splits) = self.settings.round.as_ref().and_then(ServedSplits::unread) {
             return Ok(splits);
         }
@@ -169,7 +172,7 @@ impl ConfiguredSource for ConfiguredIcebergSource {
         Ok((0..count).map(split).collect())
     }
 
-    async fn input_warnings(self) -> Vec<String> {
+    async fn input_warnings(self: Box<Self>) -> Vec<String> {
         let is_default = self.settings.start == Some(Start::Latest { is_default: true });
         Vec::from_iter(is_default.then(|| {
             format!(
@@ -180,7 +183,7 @@ impl ConfiguredSource for ConfiguredIcebergSource {
         }))
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         let Some(description) = descriptions.first() else { return Ok(()) };
         let followed = restore::<Share>(description)?.increments.and_then(|of| of.followed);
         if followed == self.settings.followed() {
@@ -192,7 +195,11 @@ impl ConfiguredSource for ConfiguredIcebergSource {
         Err(OperatorError::user("state-incompatible", message))
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], _on_mirror: OnMirror) -> Result<Outlook> {
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
         for cursor in self.cursors(splits, (MemoryBudget::unlimited(), 1)).await? {
             cursor.check().await.map_err(|mut error| {
                 if error.code == SNAPSHOT_LOST {
@@ -204,8 +211,8 @@ impl ConfiguredSource for ConfiguredIcebergSource {
         Ok(Outlook::new(Effect::Exact, "the table has the snapshot that the copy has read"))
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        let mut input = rehearsal.input(rehearsal.given.clone(), Reading::Repeatable).await?;
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        let mut input = request.input(request.given.clone(), Reading::Repeatable).await?;
         for split in &mut input.splits {
             let mut share: Share = restore(&split.description)?;
             if let Some(increments) = share.increments.as_mut().filter(|of| !of.ends) {
@@ -220,114 +227,19 @@ impl ConfiguredSource for ConfiguredIcebergSource {
         Ok(input)
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        let waiting = self.cursors(&context.splits, (context.memory, context.batch_rows)).await?;
-        let splits =
-            context.splits.iter().zip(&waiting).map(|(split, of)| (split.index, of.position)).collect();
-        let (clock, stall) = (context.clock, Stall::default());
-        let reader = IcebergReader {
-            at_bound: BTreeSet::new(),
-            settings: self.settings,
-            splits,
-            finished_count: 0,
-            waiting,
-            step: None,
-            is_idle: false,
-            clock,
-            stall,
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        let cursors =
+            self.cursors(&context.splits, (Arc::clone(&context.memory), context.batch_rows)).await?;
+        let reading = TableReading {
+            poll_interval: self.settings.monitor_interval,
+            is_time_ordered: self.settings.is_time_ordered,
+            is_in_round: self.settings.round.is_some(),
         };
-        reader.hold_watermark();
-        Ok(Box::new(reader))
-    }
-}
-
-struct IcebergReader {
-    settings: Arc<SourceSettings>,
-    /// Each with its position after the last event.
-    splits: Vec<(SplitIndex, Position)>,
-    finished_count: usize,
-    /// Those of the finished splits that go on after this round of a rebuild.
-    at_bound: BTreeSet<SplitIndex>,
-    /// The cursors of the unfinished splits, except the one that `step` has.
-    waiting: VecDeque<Cursor>,
-    /// It outlives a call of `next` that is dropped.
-    step: Option<BoxFuture<'static, (Result<Found>, Cursor)>>,
-    /// Whether the last step has found no new snapshot.
-    is_idle: bool,
-    clock: Arc<dyn Clock>,
-    stall: Stall,
-}
-
-impl IcebergReader {
-    /// Files overlap in time, so the first would make the rows of the others late. A follower waits for
-    /// those of one snapshot, and any other source for all.
-    fn hold_watermark(&self) {
-        let group = match self.waiting.front().map(Cursor::stage).filter(|_| self.settings.is_streaming) {
-            Some(Stage::After(_)) => None,
-            Some(Stage::Within(id)) => Some(id as u64),
-            Some(Stage::Whole) | None => Some(0),
-        };
-        self.stall.hold_watermark(group.filter(|_| !self.settings.is_time_ordered));
-    }
-}
-
-#[async_trait]
-impl SourceReader for IcebergReader {
-    async fn next(&mut self) -> Result<SourceEvent> {
-        loop {
-            if self.step.is_none()
-                && let Some(mut cursor) = self.waiting.pop_front()
-            {
-                let pause = self.is_idle.then(|| self.clock.sleep(self.settings.monitor_interval));
-                self.step = Some(Box::pin(async move {
-                    OptionFuture::from(pause).await;
-                    (cursor.step().await, cursor)
-                }));
-            }
-            let Some(step) = &mut self.step else {
-                return if self.settings.round.is_some() {
-                    pending().await
-                } else {
-                    Ok(SourceEvent::EndOfInput)
-                };
-            };
-            let (found, cursor) = step.await;
-            let (split, position) = (self.splits[self.finished_count].0, cursor.position);
-            self.step = None;
-            self.waiting.push_front(cursor);
-            let found = found?;
-            (self.splits[self.finished_count].1, self.is_idle) = (position, matches!(found, Found::Nothing));
-            self.hold_watermark();
-            return Ok(match found {
-                Found::Rows(rows) => {
-                    SourceEvent::Batch(Batch::of_split(rows, split, self.clock.wall_unix_us()))
-                }
-                Found::Bad(record) => SourceEvent::Bad(vec![record]),
-                Found::Progress | Found::Nothing => continue,
-                Found::End | Found::AtBound => {
-                    self.at_bound.extend(matches!(found, Found::AtBound).then_some(split));
-                    self.waiting.pop_front();
-                    self.finished_count += 1;
-                    SourceEvent::SplitFinished(split)
-                }
-            });
+        let reader = TableReader::new(cursors, reading, &context);
+        if context.splits.is_empty() {
+            // As after the last split of a batch.
+            reader.hold_watermark(Some(ALL_FILES));
         }
-    }
-
-    fn positions(&self) -> Result<Vec<SplitPosition>> {
-        let positions = self.splits.iter().enumerate().map(|(index, (split, position))| SplitPosition {
-            split: *split,
-            position: Some(save(position)),
-            is_finished: index < self.finished_count && !self.at_bound.contains(split),
-        });
-        Ok(positions.collect())
-    }
-
-    fn stall(&self) -> Stall {
-        self.stall.clone()
-    }
-
-    fn split_start(&self, _split: &Split) -> SplitStart {
-        if self.splits.len() > 1 { SplitStart::InTurn } else { SplitStart::Now }
+        Ok(Box::new(reader))
     }
 }

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
+use weir_connector_api::{OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkWriter, target};
 use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
 use weir_core::Batch;
+use weir_file_store::fit::keep_fitting_rows;
 use weir_file_store::{PartitionedWriter, RowPlace, TableFiles};
-use weir_operator_api::{
-    BadRecord, JsonRows, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkWriter, target,
-};
 
 use crate::catalog::{Catalog, Table};
 use crate::columns::Conversion;
@@ -141,21 +140,6 @@ impl IcebergWriter {
         Ok(())
     }
 
-    /// Gathers the rows that the table can hold. Halving finds the others. `start` numbers the first row.
-    fn gather(&mut self, batch: &Batch, start: usize, refused: &mut Vec<Refusal>) -> Result<()> {
-        let (count, Err(reason)) = (batch.num_rows(), self.keep(batch)) else { return Ok(()) };
-        if count > 1 {
-            self.gather(&batch.slice(0, count / 2), start, refused)?;
-            return self.gather(&batch.slice(count / 2, count - count / 2), start + count / 2, refused);
-        }
-        let input = batch.records.schema_ref();
-        let shown = Vec::from_iter(written_fields(input).iter().flat_map(|of| input.index_of(of.name())));
-        let line = json_line(&batch.records.project(&shown)?);
-        let record = BadRecord::of_row((BAD_RECORD, reason), line.as_deref(), batch.source_record(0));
-        refused.push(Refusal { row: start, record });
-        Ok(())
-    }
-
     async fn store_gathered(&mut self) -> Result<()> {
         let (layout, Output { files, flushes, .. }) = (Arc::clone(&self.layout), &mut self.output);
         let Some(keyed) = &mut self.keyed else { return self.files.roll(layout, files).await };
@@ -174,7 +158,9 @@ impl ChangeWriter for IcebergWriter {
         let mut refused = Vec::new();
         if batch.num_rows() > 0 && self.keep(&batch).is_err() {
             self.follow_definition().await?;
-            self.gather(&batch, 0, &mut refused)?;
+            let input = batch.records.schema_ref();
+            let shown = Vec::from_iter(written_fields(input).iter().flat_map(|of| input.index_of(of.name())));
+            refused = keep_fitting_rows(&batch, BAD_RECORD, &shown, |part| self.keep(part))?;
         }
         if self.files.is_full() || self.keyed.as_ref().is_some_and(KeyedRows::is_full) {
             self.store_gathered().await?;
@@ -242,11 +228,4 @@ impl TableFiles for Layout {
     async fn store(&self, file: &WrittenFile, bytes: Bytes) -> Result<()> {
         self.store.write(&file.path(&self.directory), bytes).await
     }
-}
-
-/// One row as a dead letter shows it, if JSON can.
-pub fn json_line(row: &RecordBatch) -> Option<Vec<u8>> {
-    let mut line = Vec::new();
-    JsonRows::new(row.schema_ref()).write(row, &mut line).ok()?;
-    Some(line.trim_ascii_end().to_vec())
 }
