@@ -1,7 +1,8 @@
 //! What the connectors of PostgreSQL share: how a server is reached, what its errors mean, its tables and its
-//! values. It must not know a connector.
+//! values. Also what both sources of change data capture share. It must not know a connector.
 
 pub mod catalog;
+pub mod cdc;
 pub mod checksum;
 mod connect;
 mod failure;

@@ -9,18 +9,19 @@ use weir_connector_spec::Takes::{
 use weir_connector_spec::time_zone::{TIME_ZONE, ZONE_IS_IMPLIED};
 use weir_connector_spec::{
     Connector, Draft, Kind, Metadata, Result, Scan, Setting, SqlTable, SqlType, TableRules, option, setting,
-    text, texts,
+    text,
 };
 use weir_core::Value;
 use weir_formats::options::SCHEMA;
+use weir_postgres::cdc::options::{
+    CONNECT_TIMEOUT, KEY_BY_TABLE, PAGE_ROWS, SILENCE_TIMEOUT, TIME_ORDERED, TRUNCATE, scan, set_columns,
+};
 use weir_postgres::{LocalTimes, SslMode};
 
 /// The setting that `LIKE` adds unasked, and that `strict_booleans` overrules.
 pub const STRICT_BY_DEFAULT: &str = "strict_booleans_by_default";
 /// The setting that SQL adds to each source. Weir 0.2 gave the bytes.
 pub const JSON_GEOMETRIES: &str = "json_geometries";
-/// The setting that SQL adds to a source whose names are patterns. Weir 0.2 read one table.
-pub const KEY_BY_TABLE: &str = "key_by_table";
 
 const CONNECTION: &[Setting] = &[
     setting("hostname", Text, "The server.").in_sql().required(),
@@ -29,10 +30,8 @@ const CONNECTION: &[Setting] = &[
     setting("password", Text, "The password, or a reference such as `${env:DB_PASSWORD}`.").in_sql().secret(),
     setting("ssl_mode", Choice(SslMode::NAMES), "The use of TLS, as in `jdbc`.").in_sql().or("prefer"),
     setting("certificate", Text, "For TLS: a PEM file with the server's authority.").in_sql(),
-    setting("connect_timeout", Duration, "The wait for a connection.").sql("connect.timeout").or("30 s"),
-    setting("silence_timeout", Duration, "A server that is silent for so long restarts the job.")
-        .in_sql()
-        .or("2 min"),
+    CONNECT_TIMEOUT,
+    SILENCE_TIMEOUT,
 ];
 
 const READING: &[Setting] = &[
@@ -65,13 +64,7 @@ const READING: &[Setting] = &[
     setting("start_offset", Integer(4, 4_294_967_295), "Where a transaction begins in that file.")
         .sql("scan.startup.specific-offset.pos")
         .or("4"),
-    setting(
-        "truncate",
-        Choice(&["fail", "ignore"]),
-        "Whether `TRUNCATE` or a dropped partition stops the job, or leaves its rows.",
-    )
-    .in_sql()
-    .or("fail"),
+    TRUNCATE,
     setting(
         "migrations",
         Choice(&["verify", "trust"]),
@@ -110,12 +103,8 @@ const READING: &[Setting] = &[
         "Set by SQL: a spatial value in a `STRING` is JSON. A job with state keeps its form.",
     )
     .or("false"),
-    setting("time_ordered", Boolean, "Lets the watermark follow the snapshot, whose rows can then be late.")
-        .in_sql()
-        .or("false"),
-    setting("page_rows", Integer(1, 10_000_000), "Rows per query of the snapshot.")
-        .sql("scan.incremental.snapshot.chunk.size")
-        .or("8096"),
+    TIME_ORDERED,
+    PAGE_ROWS,
     setting("segment_duration", Duration, "How long one transaction of the snapshot lasts.")
         .in_sql()
         .or("5 min"),
@@ -194,10 +183,7 @@ impl TableRules for MysqlTables {
     }
 
     fn scan(&self, table: &SqlTable<'_>) -> Scan {
-        let keys = ["weir.start", "weir.source.start", "scan.startup.mode"];
-        let start = keys.into_iter().find_map(|key| table.option(key));
-        let is_bounded = start.is_some_and(|start| start.eq_ignore_ascii_case("snapshot"));
-        Scan { is_bounded, has_changes: !is_bounded, ..Scan::default() }
+        scan(table)
     }
 
     fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
@@ -215,17 +201,9 @@ impl TableRules for MysqlTables {
 
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
         let table = draft.table;
-        let is_needed = |name: &str| read.contains(name) || table.primary_key.iter().any(|key| key == name);
-        draft.set_schema(table.columns_to_read(is_needed, &[]));
+        let mut names = ["database-name", "table-name"].into_iter().filter_map(|key| table.option(key));
+        set_columns(draft, read, names.any(|name| name.contains(['.', '[', '|', '?', '*', '+', '\\'])));
         draft.set(JSON_GEOMETRIES, Value::Bool(true));
-        if !table.primary_key.is_empty() {
-            draft.set("key", texts(table.primary_key));
-            let names = ["database-name", "table-name"].into_iter().filter_map(|key| table.option(key));
-            let is_pattern = names.clone().any(|name| name.contains(['.', '[', '|', '?', '*', '+', '\\']));
-            if is_pattern && table.metadata.iter().any(|column| column.key.ends_with("_name")) {
-                draft.set(KEY_BY_TABLE, Value::Bool(true));
-            }
-        }
         let url = driver_options(table)?;
         if let Some(zone) = &url.zone {
             draft.set(TIME_ZONE.name, text(zone));

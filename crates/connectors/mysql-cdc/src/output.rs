@@ -3,27 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::{ArrayRef, Int8Array, RecordBatch, StringArray};
-use arrow_schema::{DataType, SchemaRef};
+use arrow_schema::DataType;
 use tokio::sync::mpsc;
+use weir_connector_api::{BufferShare, Gauges, OperatorError, ReaderContext, Result};
 use weir_connector_jdbc::mysql_client::bytes;
-use weir_core::batch::{EventTimeArray, event_time_type};
-use weir_core::{Batch, ChangeKind, Clock, SplitIndex};
-use weir_operator_api::{BufferShare, Gauges, OperatorError, ReaderContext, Result};
+use weir_core::{Batch, ChangeKind, Clock};
+use weir_postgres::cdc::{ChangeRows, MetadataField, QUEUED_STEPS_MAX, RowOrigin};
 use weir_postgres::values::RowDecoder;
 
 use crate::column::{Column, Shape};
 use crate::geometry;
 use crate::position::{Position, Row};
 use crate::session::not_ready;
-use crate::settings::{Metadata, SourceSettings};
-
-/// The split of all rows.
-pub const ROWS: SplitIndex = SplitIndex(0);
-/// Most steps that wait for the reader.
-const QUEUED_STEPS_MAX: usize = 2;
-/// A batch ends with the change that makes it this large. **Units**: bytes of printed values.
-const BATCH_BYTES: usize = 1 << 20;
+use crate::settings::SourceSettings;
 
 const STRICT_FIX: &str = "declare it as TINYINT, as a catalog does with ?tinyInt1isBit=false in its URL, or \
                           set 'strict-booleans' = 'false' to read it as true";
@@ -31,14 +23,8 @@ const STRICT_FIX: &str = "declare it as TINYINT, as a catalog does with ?tinyInt
 /// Rows, if there are any, and the positions after them.
 pub type Step = (Option<Batch>, Vec<Position>);
 
-/// What a row has besides its values.
-#[derive(Clone, Copy)]
-pub struct Origin {
-    pub kind: ChangeKind,
-    /// The index of its table's position.
-    pub table: usize,
-    pub commit_us: i64,
-}
+/// What a row has besides its values. Its table is the index of that table's position.
+pub type Origin = RowOrigin<usize>;
 
 /// The rows that are not handed over yet.
 pub struct Output {
@@ -53,11 +39,7 @@ pub struct Output {
     /// Longest wait of a row for its batch to fill.
     pub flush_interval: Duration,
     settings: Arc<SourceSettings>,
-    schema: SchemaRef,
-    decoder: RowDecoder,
-    rows: Vec<Origin>,
-    origin_us: i64,
-    batch_rows: usize,
+    rows: ChangeRows<usize>,
     memory: BufferShare,
     pub steps: mpsc::Sender<Step>,
 }
@@ -70,6 +52,10 @@ impl Output {
     ) -> Result<(Output, mpsc::Receiver<Step>)> {
         let (steps, receiver) = mpsc::channel(QUEUED_STEPS_MAX);
         let decoder = RowDecoder::for_job(&settings.fields, &settings.times, &settings.key);
+        let decoder = decoder.map_err(OperatorError::internal)?;
+        let clock = Arc::clone(&context.clock);
+        let rows =
+            ChangeRows::new(decoder, settings.schema(), settings.metadata.clone(), clock, context.batch_rows);
         let output = Output {
             positions,
             gauges: context.gauges.clone(),
@@ -77,12 +63,8 @@ impl Output {
             is_muted: false,
             clock: Arc::clone(&context.clock),
             flush_interval: context.flush_interval,
-            schema: settings.schema(),
             settings,
-            decoder: decoder.map_err(OperatorError::internal)?,
-            rows: Vec::new(),
-            origin_us: 0,
-            batch_rows: context.batch_rows,
+            rows,
             memory: context.memory.buffer(),
             steps,
         };
@@ -118,7 +100,7 @@ impl Output {
             let json = if is_geometry { bytes(&text).as_deref().and_then(geometry::print) } else { None };
             row[index] = json.or_else(|| shapes[index].adapt(text, field.data_type(), is_strict));
         }
-        self.decoder.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))).map_err(
+        self.rows.push(origin, row.iter().map(|value| value.as_ref().map(String::as_bytes))).map_err(
             |reason| {
                 let key = row[self.settings.fields.len()..].iter().flatten();
                 let key = Vec::from_iter(key.map(|value| value.escape_debug().to_string())).join(", ");
@@ -130,16 +112,11 @@ impl Output {
                 };
                 not_ready(format!("in the row ({key}) of {database}.{table}, {reason}"), fix)
             },
-        )?;
-        if self.rows.is_empty() {
-            self.origin_us = self.clock.wall_unix_us();
-        }
-        self.rows.push(origin);
-        Ok(())
+        )
     }
 
     pub fn is_full(&self) -> bool {
-        self.rows.len() >= self.batch_rows || self.decoder.text_bytes() >= BATCH_BYTES
+        self.rows.is_full()
     }
 
     /// Hands over the positions, with the rows if there are any. Waits under backpressure.
@@ -147,37 +124,19 @@ impl Output {
         if self.is_muted {
             return Ok(());
         }
-        let batch = if self.rows.is_empty() { None } else { Some(self.take_batch()?) };
+        let batch = if self.rows.row_count() == 0 { None } else { Some(self.take_batch()?) };
         let step = (batch, self.positions.clone());
         self.steps.send(step).await.map_err(|_| OperatorError::internal("the reader is gone"))
     }
 
     fn take_batch(&mut self) -> Result<Batch> {
-        let mut columns = self.decoder.finish();
-        columns.extend(self.settings.metadata.iter().map(|(_, field)| self.metadata(*field)));
-        if self.settings.follows_log() {
-            columns.push(Arc::new(Int8Array::from_iter_values(self.rows.iter().map(|row| row.kind as i8))));
-        }
-        self.rows.clear();
-        let batch =
-            Batch::of_split(RecordBatch::try_new(Arc::clone(&self.schema), columns)?, ROWS, self.origin_us);
+        let batch = self.rows.take_batch(|table, field| match field {
+            MetadataField::Database => self.positions[table].database.as_str(),
+            _ => self.positions[table].table.as_str(),
+        })?;
         // As if the queue were full of such batches, with one more being built.
         self.memory.set((QUEUED_STEPS_MAX + 2) * batch.size_bytes());
         Ok(batch)
-    }
-
-    fn metadata(&self, field: Metadata) -> ArrayRef {
-        let rows = self.rows.iter();
-        let tables = rows.clone().map(|row| &self.positions[row.table]);
-        match field {
-            Metadata::Database => Arc::new(StringArray::from_iter_values(tables.map(|at| &at.database))),
-            Metadata::Table => Arc::new(StringArray::from_iter_values(tables.map(|at| &at.table))),
-            Metadata::Kind => Arc::new(StringArray::from_iter_values(rows.map(|row| row.kind.symbol()))),
-            Metadata::CommitTime => Arc::new(
-                EventTimeArray::from_iter_values(rows.map(|row| row.commit_us))
-                    .with_data_type(event_time_type()),
-            ),
-        }
     }
 }
 
@@ -203,7 +162,7 @@ mod tests {
         ]);
         let mut settings = settings.as_map().expect("a map").clone();
         settings.extend(strict.map(|word| ("strict_booleans".to_owned(), word.into())));
-        let parsed = Arc::new(weir_connector_kit::configured::checked(&settings, SourceSettings::read)?);
+        let parsed = Arc::new(weir_connector_api::checked(&settings, SourceSettings::read)?);
         let (mut output, _) =
             Output::new(parsed, vec![Position::default()], &context(&settings, Vec::new(), 1, 10))?;
         for flag in ["0", "1", "2"] {

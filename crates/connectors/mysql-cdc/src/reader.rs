@@ -1,7 +1,4 @@
 //! The reader. The snapshot and the log are read in a task beside it, which ends with it.
-//!
-//! A second split has no rows, and ends when the changes have passed the snapshot's last segment. Until then
-//! it holds the watermark back: the rows of a snapshot come in the order of their keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,20 +7,18 @@ use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
-use weir_core::SplitIndex;
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{
     OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, SplitStart, Stall,
 };
+use weir_core::SplitIndex;
+use weir_postgres::cdc::{HOLD, ROWS, split_start, task_failure};
 
 use crate::follow;
-use crate::output::{Output, ROWS, Step};
+use crate::output::{Output, Step};
 use crate::position::{self, Position};
 use crate::session::{CHANGED_CODE, NO_MIRROR};
 use crate::settings::SourceSettings;
-
-/// The split that holds the watermark back.
-pub const HOLD: SplitIndex = SplitIndex(1);
 
 pub struct CdcReader {
     steps: mpsc::Receiver<Step>,
@@ -116,9 +111,7 @@ impl SourceReader for CdcReader {
                     self.stall.set(false);
                     return std::future::pending().await;
                 }
-                let broke = || OperatorError::internal("the task that reads MySQL has ended");
-                (&mut self.task).await.map_err(|error| broke().because(error))??;
-                return Err(broke());
+                return Err(task_failure(&mut self.task, "MySQL").await);
             };
             self.positions = positions;
             if let Some(batch) = batch {
@@ -141,11 +134,7 @@ impl SourceReader for CdcReader {
     }
 
     fn split_start(&self, split: &Split) -> SplitStart {
-        match split.index {
-            HOLD if self.settings.is_time_ordered => SplitStart::LaterInTime,
-            HOLD => SplitStart::InTurn,
-            _ => SplitStart::Now,
-        }
+        split_start(split, self.settings.is_time_ordered)
     }
 }
 

@@ -2,14 +2,13 @@
 //! The server keeps nothing for a reader, so there is nothing to claim or to release.
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{SettingsMap, checked};
-use weir_operator_api::rehearsal::changed;
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::rehearsal::changed;
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{OperatorError, Result, SettingsMap, checked};
+use weir_postgres::cdc::ROWS;
 
 use crate::gtid::GtidSet;
 use crate::inspect::{find, inspect};
-use crate::output::ROWS;
 use crate::position::{self, Position};
 use crate::session::{CHANGED_CODE, LOG_LOST_CODE, NO_MIRROR, Session};
 use crate::settings::{ROUND_END, ROUND_START, SourceSettings};

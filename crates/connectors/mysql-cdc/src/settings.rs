@@ -4,24 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow_schema::{DataType, Field, Fields, SchemaRef};
 use regex::Regex;
-use weir_core::batch::{CHANGE_COLUMN, change_field, event_time_type};
-use weir_core::{Changes, Inserts, RowKeys, Settings, Value};
+use weir_connector_api::Result;
+use weir_core::{Changes, Inserts, Settings};
 use weir_formats::changes::METADATA_NEEDS_KEY;
 use weir_formats::schema::read_schema;
-use weir_operator_api::Result;
+use weir_postgres::cdc::options::{KEY_BY_TABLE, check_silence_timeout};
+use weir_postgres::cdc::{MetadataColumns, MetadataField};
 use weir_postgres::values::is_readable;
 use weir_postgres::{LocalTimes, Server};
 
 use crate::column::is_set_type;
 use crate::gtid::GtidSet;
-use crate::options::{JSON_GEOMETRIES, KEY_BY_TABLE, SOURCE, STRICT_BY_DEFAULT};
+use crate::options::{JSON_GEOMETRIES, SOURCE, STRICT_BY_DEFAULT};
 use crate::position::{self, Position};
 use crate::session::not_ready;
-
-/// The server sends a sign of life once a second.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// In a round of a rebuild: the positions at which it ends.
 pub const ROUND_END: &str = "rebuild.end";
@@ -63,15 +61,6 @@ pub enum Start {
     Snapshot,
 }
 
-/// What a change has besides its row.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Metadata {
-    Database,
-    Table,
-    CommitTime,
-    Kind,
-}
-
 /// The checked settings.
 pub struct SourceSettings {
     /// Without a database, since that may be a pattern.
@@ -90,7 +79,7 @@ pub struct SourceSettings {
     /// Whether the user promises that no key is in two tables.
     pub has_unique_keys: bool,
     /// The columns after `fields`.
-    pub metadata: Vec<(String, Metadata)>,
+    pub metadata: MetadataColumns,
     /// Whether updates are emitted without their old rows.
     pub is_upsert: bool,
     pub start: Start,
@@ -114,12 +103,11 @@ impl SourceSettings {
     /// Reads and checks them; `None` after recording problems.
     pub fn read(settings: &Settings<'_>) -> Option<SourceSettings> {
         let own = SOURCE.on(settings);
-        let (key, metadata): (Vec<String>, _) = (own.value("key"), read_metadata(settings));
+        let key: Vec<String> = own.value("key");
+        let metadata = MetadataColumns::read(settings, &["database_name", "table_name", "op_ts", "row_kind"]);
         let start = read_start(settings);
-        // A row cannot be retracted with the time and the kind that it came with.
-        let varying = metadata.iter().find(|(_, of)| matches!(of, Metadata::CommitTime | Metadata::Kind));
-        let varying = varying.filter(|_| start != Start::Snapshot);
-        if let Some((column, _)) = varying.filter(|_| key.is_empty()) {
+        let varying = metadata.varying_column().filter(|_| start != Start::Snapshot);
+        if let Some(column) = varying.filter(|_| key.is_empty()) {
             settings.problem(&format!("metadata.{column}"), METADATA_NEEDS_KEY);
         }
         let keyed =
@@ -162,23 +150,14 @@ impl SourceSettings {
     }
 
     fn check(&self, settings: &Settings<'_>) {
-        if self.silence_timeout < SILENCE_MIN {
-            settings.problem("silence_timeout", "expected at least 2 s");
-        }
+        check_silence_timeout(settings, self.silence_timeout);
         let has_type =
             |declared: &DataType| is_set_type(declared) || !declared.is_nested() && is_readable(declared);
         for field in self.fields.iter().filter(|field| !has_type(field.data_type())) {
             let name = field.name();
             settings.problem("schema", format!("MySQL lacks the type of '{name}': declare it as STRING"));
         }
-        for column in self.key.iter().filter(|column| self.fields.find(column).is_none()) {
-            settings.problem("key", format!("the schema has no column '{column}'"));
-        }
-        for (column, _) in &self.metadata {
-            if column == CHANGE_COLUMN || self.fields.find(column).is_some() {
-                settings.problem(&format!("metadata.{column}"), "the schema has a column of this name");
-            }
-        }
+        self.metadata.check_names(settings, &self.fields, &self.key);
     }
 
     /// Checks that the key of the changes tells the rows of these tables apart.
@@ -186,12 +165,11 @@ impl SourceSettings {
         if self.key.is_empty() || self.has_unique_keys || !self.follows_log() {
             return Ok(());
         }
-        let is_in_key =
-            |name: Metadata| self.has_key_by_table && self.metadata.iter().any(|(_, field)| *field == name);
+        let is_in_key = |name| self.has_key_by_table && self.metadata.contains(name);
         let mut seen = BTreeMap::new();
         for position in tables {
-            let database = is_in_key(Metadata::Database).then_some(&position.database);
-            let table = is_in_key(Metadata::Table).then_some(&position.table);
+            let database = is_in_key(MetadataField::Database).then_some(&position.database);
+            let table = is_in_key(MetadataField::Table).then_some(&position.table);
             let Some(other) = seen.insert((database, table), position) else { continue };
             let [one, another] = [other, position].map(|at| format!("{}.{}", at.database, at.table));
             let problem = format!("the key ({}) may repeat in {one} and {another}", self.key.join(", "));
@@ -252,26 +230,14 @@ impl SourceSettings {
     }
 
     pub fn schema(&self) -> SchemaRef {
-        let further = self.metadata.iter().map(|(column, of)| {
-            Field::new(
-                column,
-                if *of == Metadata::CommitTime { event_time_type() } else { DataType::Utf8 },
-                true,
-            )
-        });
-        let further = further.chain(self.follows_log().then(change_field)).map(Arc::new);
-        let schema = Schema::new(self.fields.iter().cloned().chain(further).collect::<Fields>());
-        let names_table = |(_, field): &&(String, Metadata)| {
-            self.has_key_by_table && matches!(field, Metadata::Database | Metadata::Table)
+        let table_names: &[_] =
+            if self.has_key_by_table { &[MetadataField::Database, MetadataField::Table] } else { &[] };
+        let keys = self.metadata.row_keys(&self.key, table_names);
+        let changes = match self.is_upsert {
+            true => Changes::Upsert { keys, inserts: Inserts::MayReplace },
+            false => Changes::Full { keys },
         };
-        let of_table = self.metadata.iter().filter(names_table).map(|(column, _)| column);
-        let key: Vec<String> = self.key.iter().chain(of_table).cloned().collect();
-        let keys = if self.key.is_empty() { RowKeys::default() } else { RowKeys::one(&key) };
-        match (self.follows_log(), self.is_upsert) {
-            (false, _) => Arc::new(schema),
-            (true, true) => Changes::Upsert { keys, inserts: Inserts::MayReplace }.annotate(&schema),
-            (true, false) => Changes::Full { keys }.annotate(&schema),
-        }
+        self.metadata.schema(&self.fields, self.follows_log().then_some(changes))
     }
 }
 
@@ -292,21 +258,4 @@ fn read_start(settings: &Settings<'_>) -> Start {
         }),
         _ => Start::Initial,
     }
-}
-
-fn read_metadata(settings: &Settings<'_>) -> Vec<(String, Metadata)> {
-    let Some(metadata) = settings.nested("metadata") else { return Vec::new() };
-    let read = |column: &String| {
-        let field = match metadata.choice(column, &["database_name", "table_name", "op_ts", "row_kind"])? {
-            "database_name" => Metadata::Database,
-            "table_name" => Metadata::Table,
-            "op_ts" => Metadata::CommitTime,
-            _ => Metadata::Kind,
-        };
-        Some((column.clone(), field))
-    };
-    let columns = settings.get("metadata").and_then(Value::as_map).into_iter().flat_map(BTreeMap::keys);
-    let fields = columns.filter_map(read).collect();
-    settings.absorb(metadata.finish());
-    fields
 }

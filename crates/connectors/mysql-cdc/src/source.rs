@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::{SourceProperties, WatermarkHold};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
+use weir_connector_api::replay::Replay;
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_core::Settings;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
-use weir_operator_api::replay::Replay;
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{ReaderContext, Result, SourceReader, Split};
+use weir_postgres::cdc::{new_splits, snapshot_for_rehearsal};
 
 use crate::cascade::Parents;
 use crate::gtid::{GtidSet, Naming};
@@ -19,9 +19,8 @@ use crate::inspect::{find, inspect};
 use crate::locate::{Need, locate};
 use crate::log::{Log, Until};
 use crate::options::SOURCE;
-use crate::output::ROWS;
 use crate::position::{self, Position};
-use crate::reader::{CdcReader, HOLD, positions_of};
+use crate::reader::{CdcReader, positions_of};
 use crate::session::Session;
 use crate::settings::{SourceSettings, Start};
 
@@ -42,40 +41,43 @@ fn log_name(settings: &SourceSettings) -> Option<String> {
     settings.follows_log().then(|| format!("mysql://{user}@{host}:{port} {tls:?} {authority}"))
 }
 
-weir_connector_kit::source_factory!(MysqlCdcSource, SourceSettings);
+impl SourceFactory for MysqlCdcSource {
+    fn kind(&self) -> &'static str {
+        SOURCE.name
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(self)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = MysqlCdcSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        holds_watermark: Some(|source| !source.is_time_ordered && source.takes_snapshot()),
-        shared_log: Some(log_name),
-        holds_only_for_snapshot: true,
-        ..SourceKind::new(SOURCE.name, places)
-    };
-
-    fn configure(_: &MysqlCdcSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        let holds_watermark = !self.is_time_ordered && self.takes_snapshot();
+        SourceProperties {
+            parallelism_max: Some(1),
+            watermark_hold: holds_watermark.then_some(WatermarkHold::DuringSnapshot),
+            shared_log: log_name(self),
+            ..SourceProperties::new(self.schema(), !self.follows_log())
+        }
     }
 
-    fn replay(factory: &MysqlCdcSource) -> Option<&dyn Replay> {
-        Some(factory)
-    }
-
-    fn describe(self) -> SourceProperties {
-        let is_bounded = !self.follows_log();
-        SourceProperties { schema: self.schema(), is_bounded, can_project: false, parallelism_max: Some(1) }
-    }
-
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
         let start = submit(&self).await?;
-        let hold = Split { index: HOLD, description: "the end of the snapshot".into(), position: None };
-        Ok(vec![Split { index: ROWS, description: position::to_value(&start)?, position: None }, hold])
+        Ok(new_splits(position::to_value(&start)?))
     }
 
     /// Leaves the start alone, which a running job is past.
-    async fn check_input(self) -> Result<()> {
+    async fn check_input(self: Box<Self>) -> Result<()> {
         let mut session = Session::open(&self).await?;
         for name in find(&mut session).await? {
             let table = inspect(&mut session, &name, &BTreeMap::new()).await?;
@@ -84,13 +86,15 @@ impl ConfiguredSource for SourceSettings {
         try_log(session).await
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        let settings = changed(rehearsal.given, &[], [("start", "snapshot".into())]);
-        let note = Some("It gives the present rows of the table, and no updates or deletions.");
-        Ok(RehearsalInput { note, ..rehearsal.input(settings, Reading::Once).await? })
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        snapshot_for_rehearsal(request).await
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], _on_mirror: OnMirror) -> Result<Outlook> {
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
         let mut positions = positions_of(splits, &self)?;
         positions.retain(|position| position.naming().is_some());
         if positions.is_empty() {
@@ -106,12 +110,9 @@ impl ConfiguredSource for SourceSettings {
         Ok(Outlook::new(Effect::Exact, format!("it replays the log after {done}")))
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        self.log_reader(context, LogSeat::alone()).await
-    }
-
-    async fn log_reader(self, context: ReaderContext, seat: LogSeat) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(CdcReader::open(self, &context, seat)?))
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        let seat = context.log_seat.clone().unwrap_or_else(LogSeat::alone);
+        Ok(Box::new(CdcReader::open(*self, &context, seat)?))
     }
 }
 

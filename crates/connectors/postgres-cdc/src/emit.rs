@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weir_connector_api::{BadRecord, OperatorError, Result};
 use weir_core::ChangeKind;
-use weir_operator_api::{BadRecord, OperatorError, Result};
 
 use crate::decoder::{Change, Transaction};
 use crate::inspect::{CHANGED, REBUILD};
@@ -26,14 +26,14 @@ pub async fn emit(change: &Change, settings: &SourceSettings, output: &mut Outpu
     if done > with_rows {
         return Ok(());
     }
-    let replayed = (done == with_rows).then(|| (output.row_count(), output.position.clone()));
+    let replayed = (done == with_rows).then(|| (output.rows.row_count(), output.position.clone()));
     let bad = if settings.is_upsert {
         upsert(change, settings, output)
     } else {
         retract(change, settings, output)?
     };
     if let Some((row_count, position)) = replayed {
-        output.truncate(row_count);
+        output.rows.truncate(row_count);
         output.position = position;
     } else {
         change.old.iter().for_each(|row| output.position.sum(row, settings, -1));
@@ -44,20 +44,20 @@ pub async fn emit(change: &Change, settings: &SourceSettings, output: &mut Outpu
     if !bad.is_empty() {
         return output.reject(bad, |position| position.open = Some((commit, with_rows + 1))).await;
     }
-    if output.is_full() { output.flush().await } else { Ok(()) }
+    if output.rows.is_full() { output.flush().await } else { Ok(()) }
 }
 
 /// A row that was inserted as a bad record was never emitted, so the update that mends it is an insertion.
 fn retract(change: &Change, settings: &SourceSettings, output: &mut Output) -> Result<Vec<BadRecord>> {
-    let (row_count, time) = (output.row_count(), change.transaction.time_unix_us);
+    let (row_count, time) = (output.rows.row_count(), change.transaction.time_unix_us);
     let kept = change.old.as_ref().and_then(|old| take_kept(old, settings, output));
     let old = kept.as_ref().or(change.old.as_ref());
     let bad_old = old.and_then(|row| output.push(ChangeKind::Delete, row, time));
     let bad_new = change.new.as_ref().and_then(|row| output.push(ChangeKind::Insert, row, time));
-    if change.keeps_key && output.row_count() == row_count + 2 {
-        output.join_update();
+    if change.keeps_key && output.rows.row_count() == row_count + 2 {
+        output.rows.join_update();
     } else if let (true, Some(old), None, Some(bad)) = (change.keeps_key, old, &bad_old, &bad_new) {
-        output.truncate(row_count);
+        output.rows.truncate(row_count);
         keep(old, bad, settings, output)?;
     } else {
         let absent = &mut output.position.absent_count;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use tokio_postgres::Client;
+use weir_connector_api::{OperatorError, Result, Stall};
 use weir_connector_kit::shared_log::Member;
 use weir_core::metric;
-use weir_operator_api::{OperatorError, Result, Stall};
 
 use crate::changes::{SourceStream, Stream};
 use crate::checksum::Checksum;
@@ -140,7 +140,7 @@ impl Follower {
         };
         followed.check_same(&was, settings)?;
         let mut output = Output::new(Arc::clone(&table), Arc::clone(&self.outlet))?;
-        output.trim(&followed.identity.trimmed);
+        output.rows.trim(&followed.identity.trimmed);
         let is_new = position.is_none();
         let mut needs_snapshot = matches!(settings.start, Start::Initial | Start::Snapshot);
         if let Some(mut position) = position {

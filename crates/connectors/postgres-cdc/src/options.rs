@@ -7,16 +7,15 @@ use weir_connector_spec::Takes::{
 };
 use weir_connector_spec::{
     Connector, Draft, Kind, Metadata, Result, Scan, Setting, SqlTable, SqlType, TableRules, option, setting,
-    texts,
 };
 use weir_core::Value;
 use weir_formats::options::SCHEMA;
+use weir_postgres::cdc::options::{
+    CONNECT_TIMEOUT, KEY_BY_TABLE, PAGE_ROWS, SILENCE_TIMEOUT, TIME_ORDERED, TRUNCATE, scan, set_columns,
+};
 use weir_postgres::{LocalTimes, Padding, SslMode};
 
 use crate::shards::may_be_pattern;
-
-/// The setting that SQL adds to a source whose names may be patterns.
-pub const KEY_BY_TABLE: &str = "key_by_table";
 
 const CONNECTION: &[Setting] = &[
     setting("hostname", Text, "The primary server.").in_sql().required(),
@@ -29,10 +28,8 @@ const CONNECTION: &[Setting] = &[
         .or("prefer"),
     setting("root_certificate", Text, "A PEM file with the server's authority; by default the system's.")
         .sql("debezium.database.sslrootcert"),
-    setting("connect_timeout", Duration, "The wait for a connection.").sql("connect.timeout").or("30 s"),
-    setting("silence_timeout", Duration, "A server that is silent for so long restarts the job.")
-        .in_sql()
-        .or("2 min"),
+    CONNECT_TIMEOUT,
+    SILENCE_TIMEOUT,
 ];
 
 const READING: &[Setting] = &[
@@ -90,13 +87,7 @@ const READING: &[Setting] = &[
     )
     .sql("scan.startup.mode")
     .or("initial"),
-    setting(
-        "truncate",
-        Choice(&["fail", "ignore"]),
-        "Whether `TRUNCATE` or a dropped partition stops the job, or leaves its rows.",
-    )
-    .in_sql()
-    .or("fail"),
+    TRUNCATE,
     setting(
         "migrations",
         Choice(&["verify", "trust"]),
@@ -104,12 +95,8 @@ const READING: &[Setting] = &[
     )
     .in_sql()
     .or("verify"),
-    setting("time_ordered", Boolean, "Lets the watermark follow the snapshot, whose rows can then be late.")
-        .in_sql()
-        .or("false"),
-    setting("page_rows", Integer(1, 10_000_000), "Rows per query of the snapshot.")
-        .sql("scan.incremental.snapshot.chunk.size")
-        .or("8096"),
+    TIME_ORDERED,
+    PAGE_ROWS,
     setting("segment_duration", Duration, "How long one transaction of the snapshot holds vacuum back.")
         .in_sql()
         .or("5 min"),
@@ -165,10 +152,6 @@ pub const POSTGRES_CDC: Connector = Connector {
     ..Connector::new("postgres-cdc", "A table of PostgreSQL: a snapshot, then its changes.")
 };
 
-fn is(table: &SqlTable<'_>, key: &str, word: &str) -> bool {
-    table.option(key).is_some_and(|given| given.eq_ignore_ascii_case(word))
-}
-
 struct PostgresTables;
 
 impl TableRules for PostgresTables {
@@ -177,17 +160,14 @@ impl TableRules for PostgresTables {
     }
 
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
-        if is(table, "changelog-mode", "upsert") {
+        if table.option("changelog-mode").is_some_and(|mode| mode.eq_ignore_ascii_case("upsert")) {
             table.required_key("upserts replace rows by a key")?;
         }
         Ok(())
     }
 
     fn scan(&self, table: &SqlTable<'_>) -> Scan {
-        let keys = ["weir.start", "weir.source.start", "scan.startup.mode"];
-        let given = keys.into_iter().find(|key| table.option(key).is_some());
-        let is_bounded = given.is_some_and(|key| is(table, key, "snapshot"));
-        Scan { is_bounded, has_changes: !is_bounded, ..Scan::default() }
+        scan(table)
     }
 
     fn for_select(&self, settings: &mut BTreeMap<String, Value>) {
@@ -202,16 +182,8 @@ impl TableRules for PostgresTables {
 
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
         let table = draft.table;
-        let is_needed = |name: &str| read.contains(name) || table.primary_key.iter().any(|key| key == name);
-        draft.set_schema(table.columns_to_read(is_needed, &[]));
-        if !table.primary_key.is_empty() {
-            draft.set("key", texts(table.primary_key));
-            let mut names = ["schema-name", "table-name"].into_iter().filter_map(|key| table.option(key));
-            if names.any(may_be_pattern) && table.metadata.iter().any(|column| column.key.ends_with("_name"))
-            {
-                draft.set(KEY_BY_TABLE, Value::Bool(true));
-            }
-        }
+        let mut names = ["schema-name", "table-name"].into_iter().filter_map(|key| table.option(key));
+        set_columns(draft, read, names.any(may_be_pattern));
         Ok(())
     }
 }

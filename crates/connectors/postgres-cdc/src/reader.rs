@@ -1,8 +1,5 @@
 //! The reader. The snapshot and the stream run in a task beside it, which ends with it, and hand over events
 //! with the position after each.
-//!
-//! A second split has no rows, and ends when the changes have passed the snapshot's last segment. Until then
-//! it holds the watermark back: the rows of a snapshot come in the order of their keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,27 +8,25 @@ use async_trait::async_trait;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::Instrument;
-use weir_connector_kit::shared_log::Member;
-use weir_core::{CheckpointId, SplitIndex};
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{
     OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, SplitStart, Stall,
 };
+use weir_connector_kit::shared_log::Member;
+use weir_core::CheckpointId;
+use weir_postgres::cdc::{HOLD, QUEUED_STEPS_MAX, ROWS, split_start, task_failure};
 
 use crate::follower::{Follower, SourceTable};
 use crate::guard::SharedKnown;
 use crate::identity::Known;
 use crate::log::{Need, SharedSlot, SlotLog};
-use crate::output::{Outlet, QUEUED_STEPS_MAX, ROWS, Step};
+use crate::output::{Outlet, Step};
 use crate::position::{Position, Submission};
 use crate::progress::Progress;
 use crate::settings::{SourceSettings, Start};
 use crate::shards::{self, SavedTable};
 use crate::slot;
 use crate::wire::Dialer;
-
-/// The split that holds the watermark back.
-pub const HOLD: SplitIndex = SplitIndex(1);
 
 /// Reads the tables of one source.
 pub struct CdcReader {
@@ -169,13 +164,10 @@ fn name_temporary_slot(settings: &mut SourceSettings, tables: &[SavedTable]) {
 
 /// Takes what was known out of a stored position, and fits its checksum to the settings.
 fn restore(position: &mut Position, submission: &Submission, settings: &SourceSettings) -> Known {
-    let new_partitions = std::mem::take(&mut position.new_partitions);
-    let known = position.known.take().map(|known| *known).unwrap_or_else(|| {
-        let mut identity = submission.identity.clone();
-        // The first file of a table has the table's id.
-        identity.partitions.extend(new_partitions.into_iter().map(|id| (id.clone(), id)));
-        Known { identity, ..Known::default() }
-    });
+    let known = match position.known.take() {
+        Some(known) => *known,
+        None => Known { identity: submission.identity.clone(), ..Known::default() },
+    };
     let checksum = position.checksum.take().filter(|_| known.is_summed && settings.needs_old_rows);
     position.checksum = checksum.map(|checksum| checksum.for_fields(&settings.fields));
     Known { is_summed: position.checksum.is_some(), ..known }
@@ -215,9 +207,7 @@ impl SourceReader for CdcReader {
                 return Ok(SourceEvent::EndOfInput);
             }
             let Some(Step { event, table, position }) = self.steps.recv().await else {
-                let broke = || OperatorError::internal("the task that reads PostgreSQL has ended");
-                (&mut self.task).await.map_err(|error| broke().because(error))??;
-                return Err(broke());
+                return Err(task_failure(&mut self.task, "PostgreSQL").await);
             };
             self.move_to(&table, position);
             if let Some(event) = event {
@@ -245,11 +235,7 @@ impl SourceReader for CdcReader {
     }
 
     fn split_start(&self, split: &Split) -> SplitStart {
-        match split.index {
-            HOLD if self.settings.is_time_ordered => SplitStart::LaterInTime,
-            HOLD => SplitStart::InTurn,
-            _ => SplitStart::Now,
-        }
+        split_start(split, self.settings.is_time_ordered)
     }
 
     fn discards_confirmed_input(&self) -> bool {

@@ -2,16 +2,15 @@
 //! the serving run. Points in the log hold for every slot, so the job's own slot can go on from there.
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{SettingsMap, checked};
+use weir_connector_api::rehearsal::changed;
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{OperatorError, Result, SettingsMap, checked};
 use weir_core::key_hash::mix;
 use weir_core::{Settings, Value};
-use weir_operator_api::rehearsal::changed;
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{OperatorError, Result};
+use weir_postgres::cdc::ROWS;
 
 use crate::identity::Identity;
 use crate::inspect::{CHANGED, ask_one, inspect, not_ready};
-use crate::output::ROWS;
 use crate::position::{Lsn, Point};
 use crate::settings::{Round, SourceSettings, Start};
 use crate::shards::{self, SavedTable, ShardEnds, ShardName};

@@ -1,25 +1,23 @@
 //! The settings of `postgres_cdc_source`, and the schema of its rows.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef};
-use weir_core::batch::{CHANGE_COLUMN, change_field, event_time_type};
-use weir_core::{Changes, Inserts, RowKeys, Settings, Value};
+use arrow_schema::{DataType, Field, Fields, SchemaRef};
+use weir_core::{Changes, Inserts, Settings, Value};
 use weir_formats::changes::METADATA_NEEDS_KEY;
 use weir_formats::schema::read_schema;
+use weir_postgres::cdc::options::{KEY_BY_TABLE, check_silence_timeout};
+use weir_postgres::cdc::{MetadataColumns, MetadataField};
 use weir_postgres::values::RowDecoder;
 use weir_postgres::{LocalTimes, Padding, Server, TableName, quote};
 
-use crate::options::{KEY_BY_TABLE, SOURCE};
+use crate::options::SOURCE;
 use crate::position::{Lsn, Point};
 use crate::shards::{ShardEnds, ShardName};
 
 /// Longest name in PostgreSQL, which cuts longer ones. **Units**: bytes.
 const NAME_BYTES_MAX: usize = 63;
-/// The server is asked for a sign of life once a second.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// Where a job without a checkpoint begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,18 +30,6 @@ pub enum Start {
     Committed,
     /// With a snapshot, after which it ends. It needs no slot.
     Snapshot,
-}
-
-/// What a change has besides its row.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MetadataField {
-    Database,
-    Schema,
-    Table,
-    /// The time of its commit.
-    CommitTime,
-    /// Its kind.
-    Kind,
 }
 
 /// A round of a rebuild.
@@ -85,7 +71,7 @@ pub struct SourceSettings {
     /// Whether the user promises that no key is in two tables.
     pub has_unique_keys: bool,
     /// The columns after `fields`.
-    pub metadata: Vec<MetadataField>,
+    pub metadata: MetadataColumns,
     pub schema: SchemaRef,
     /// Whether the table must log whole old rows.
     pub needs_old_rows: bool,
@@ -109,21 +95,19 @@ impl SourceSettings {
         let server = Server::of_source(&SOURCE, settings, "root_certificate");
         let (slot, publication) = read_names(settings);
         let key: Vec<String> = own.value("key");
-        let metadata = read_metadata(settings);
+        let known = ["database_name", "schema_name", "table_name", "op_ts", "row_kind"];
+        let metadata = MetadataColumns::read(settings, &known);
         let start = Start::named(own.value("start"));
         let needs_old_rows = own.value::<&str>("changelog_mode") == "all";
-        // A row cannot be retracted with the time and the kind that it came with.
-        let varying = metadata.iter().find(|(_, field)| field.varies());
+        let varying = metadata.varying_column();
         let is_upsert = start != Start::Snapshot && (!needs_old_rows || varying.is_some());
         match varying {
             _ if !is_upsert || !key.is_empty() => {}
-            Some((column, _)) => settings.problem(&format!("metadata.{column}"), METADATA_NEEDS_KEY),
+            Some(column) => settings.problem(&format!("metadata.{column}"), METADATA_NEEDS_KEY),
             None => settings.problem("key", "is missing: upserts replace rows by the table's primary key"),
         }
         let silence_timeout = own.value("silence_timeout");
-        if silence_timeout < SILENCE_MIN {
-            settings.problem("silence_timeout", "expected at least 2 s");
-        }
+        check_silence_timeout(settings, silence_timeout);
         let (is_slot_temporary, has_failover) = (own.value("temporary_slot"), own.value("slot_failover"));
         let (times, zone_name) = (LocalTimes::read(settings), own.value("time_zone"));
         let padding = Padding::read(settings);
@@ -132,15 +116,19 @@ impl SourceSettings {
         let is_nullable = |field: &Field| !key.contains(field.name()) && (is_upsert || field.is_nullable());
         let fields = declared.fields().iter().map(|of| Field::clone(of).with_nullable(is_nullable(of)));
         let fields: Fields = fields.collect();
-        check_columns(settings, &fields, &key, &metadata);
+        if let Err(reason) = RowDecoder::new(&fields) {
+            settings.problem("schema", reason);
+        }
+        metadata.check_names(settings, &fields, &key);
         let has_key_by_table = own.value(KEY_BY_TABLE);
-        let keys = row_keys(&key, if has_key_by_table { &metadata } else { &[] });
+        let table_names = [MetadataField::Schema, MetadataField::Table];
+        let keys = metadata.row_keys(&key, if has_key_by_table { &table_names } else { &[] });
         let changes = (start != Start::Snapshot).then_some(match is_upsert {
             true => Changes::Upsert { keys, inserts: Inserts::MayReplace },
             false => Changes::Full { keys },
         });
         Some(SourceSettings {
-            schema: schema(&fields, &metadata, changes),
+            schema: metadata.schema(&fields, changes),
             server,
             silence_timeout,
             table: TableName { schema: Some(own.value("schema_name")), name: own.value("table_name") },
@@ -157,7 +145,7 @@ impl SourceSettings {
             key,
             has_key_by_table,
             has_unique_keys: own.value("unique_keys"),
-            metadata: metadata.into_iter().map(|(_, field)| field).collect(),
+            metadata,
             needs_old_rows,
             is_upsert,
             start,
@@ -240,34 +228,6 @@ impl Start {
     }
 }
 
-impl MetadataField {
-    fn varies(&self) -> bool {
-        matches!(self, MetadataField::CommitTime | MetadataField::Kind)
-    }
-
-    fn data_type(&self) -> DataType {
-        if *self == MetadataField::CommitTime { event_time_type() } else { DataType::Utf8 }
-    }
-}
-
-/// The declared key, with those of the `further` columns that tell tables apart.
-fn row_keys(key: &[String], further: &[(String, MetadataField)]) -> RowKeys {
-    let names =
-        further.iter().filter(|(_, field)| matches!(field, MetadataField::Schema | MetadataField::Table));
-    let columns = Vec::from_iter(key.iter().chain(names.map(|(column, _)| column)).cloned());
-    if key.is_empty() { RowKeys::default() } else { RowKeys::one(&columns) }
-}
-
-fn schema(fields: &Fields, metadata: &[(String, MetadataField)], changes: Option<Changes>) -> SchemaRef {
-    let further = metadata.iter().map(|(column, field)| Field::new(column, field.data_type(), true));
-    let further = further.chain(changes.is_some().then(change_field)).map(Arc::new);
-    let schema = Schema::new(fields.iter().cloned().chain(further).collect::<Fields>());
-    match changes {
-        Some(changes) => changes.annotate(&schema),
-        None => Arc::new(schema),
-    }
-}
-
 /// The slot and the publication. Replication commands take no parameters, so their names are kept plain.
 fn read_names(settings: &Settings<'_>) -> (String, String) {
     let read = |setting: &str, letters: &str, is_allowed: fn(u8) -> bool| {
@@ -284,35 +244,4 @@ fn read_names(settings: &Settings<'_>) -> (String, String) {
         byte.is_ascii_alphanumeric() || b"_-".contains(&byte)
     });
     (slot.clone().unwrap_or_default(), publication.or(slot).unwrap_or_default())
-}
-
-fn read_metadata(settings: &Settings<'_>) -> Vec<(String, MetadataField)> {
-    let Some(metadata) = settings.nested("metadata") else { return Vec::new() };
-    let known = ["database_name", "schema_name", "table_name", "op_ts", "row_kind"];
-    let read = |column: &String| {
-        let field = match metadata.choice(column, &known)? {
-            "database_name" => MetadataField::Database,
-            "schema_name" => MetadataField::Schema,
-            "table_name" => MetadataField::Table,
-            "op_ts" => MetadataField::CommitTime,
-            _ => MetadataField::Kind,
-        };
-        Some((column.clone(), field))
-    };
-    let columns = settings.get("metadata").and_then(Value::as_map).into_iter().flat_map(BTreeMap::keys);
-    let fields = columns.filter_map(read).collect();
-    settings.absorb(metadata.finish());
-    fields
-}
-
-fn check_columns(settings: &Settings<'_>, fields: &Fields, key: &[String], more: &[(String, MetadataField)]) {
-    if let Err(reason) = RowDecoder::new(fields) {
-        settings.problem("schema", reason);
-    }
-    for column in key.iter().filter(|column| fields.find(column).is_none()) {
-        settings.problem("key", format!("the schema has no column '{column}'"));
-    }
-    for (column, _) in more.iter().filter(|(name, _)| name == CHANGE_COLUMN || fields.find(name).is_some()) {
-        settings.problem(&format!("metadata.{column}"), "the schema has a column of this name");
-    }
 }

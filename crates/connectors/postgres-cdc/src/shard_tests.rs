@@ -1,12 +1,12 @@
 //! Sources whose names are patterns.
 
+use weir_connector_api::SplitEvent;
 use weir_core::Value;
-use weir_operator_api::SplitEvent;
+use weir_postgres::cdc::options::KEY_BY_TABLE;
 use weir_testkit::PostgresServer;
 use weir_testkit::source_contract::SettingsMap;
 
 use crate::inspect::SETUP;
-use crate::options::KEY_BY_TABLE;
 use crate::rebuild_tests::Build;
 use crate::shared_tests::{Group, table};
 use crate::tests::{Job, assert_changed, create, server, settings, with};

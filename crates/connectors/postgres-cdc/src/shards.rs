@@ -7,14 +7,16 @@ use std::collections::BTreeMap;
 
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
+use weir_connector_api::{Result, Split};
 use weir_core::{Settings, Value};
-use weir_operator_api::{Result, Split};
+use weir_postgres::cdc::MetadataField;
 use weir_postgres::{TableName, failure};
 
 use crate::inspect::{ask, changed, not_ready};
+use crate::migrate;
 use crate::position::{Lsn, Point, Position, Submission, damaged};
-use crate::settings::{MetadataField, SourceSettings, Start};
-use crate::stored::{count, field, items, optional, text};
+use crate::settings::{SourceSettings, Start};
+use crate::stored::{count, field, items, text};
 
 /// The version of the stored form of shards. That of a single table is 1.
 const VERSION: i64 = 2;
@@ -127,7 +129,7 @@ pub fn check_key<'a>(
     if settings.key.is_empty() || settings.has_unique_keys || settings.start == Start::Snapshot {
         return Ok(());
     }
-    let is_in_key = |part| settings.has_key_by_table && settings.metadata.contains(&part);
+    let is_in_key = |part| settings.has_key_by_table && settings.metadata.contains(part);
     let mut seen = BTreeMap::new();
     for name in names {
         let schema = is_in_key(MetadataField::Schema).then_some(&name.schema);
@@ -156,18 +158,20 @@ pub fn of_split(rows: &Split) -> Result<Vec<SavedTable>> {
 /// The same from the description and the position of that split.
 pub fn of_stored(description: &Value, position: Option<&Value>) -> Result<Vec<SavedTable>> {
     if field(description, "version") != Some(&Value::Integer(VERSION)) {
-        let position = position.map(Position::of_value).transpose()?;
-        return Ok(vec![SavedTable { name: None, submission: Submission::of_value(description)?, position }]);
+        return Ok(vec![saved_table(None, description, position)?]);
     }
     let table = |stored: &Value| {
-        Some(SavedTable {
-            name: Some(ShardName::of_value(stored)?),
-            submission: Submission::of_value(field(stored, "submission")?).ok()?,
-            position: optional(stored, "position", |position| Position::of_value(position).ok())?,
-        })
+        let name = ShardName::of_value(stored)?;
+        saved_table(Some(name), field(stored, "submission")?, field(stored, "position")).ok()
     };
     let tables = field(position.unwrap_or(description), "shards").and_then(|all| items(all, table));
     tables.filter(|tables| !tables.is_empty()).ok_or_else(damaged)
+}
+
+fn saved_table(name: Option<ShardName>, submission: &Value, position: Option<&Value>) -> Result<SavedTable> {
+    let submission = Submission::of_value(&migrate::submission(submission.clone()))?;
+    let position = position.map(|stored| migrate::position(stored.clone(), &submission.identity));
+    Ok(SavedTable { name, submission, position: position.as_ref().map(Position::of_value).transpose()? })
 }
 
 /// The description of the split with these tables.

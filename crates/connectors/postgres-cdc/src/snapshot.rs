@@ -2,8 +2,8 @@
 //! together with its exact point in the log; `pg_current_wal_lsn()` beside a query would only be near it.
 
 use tokio_postgres::Client;
+use weir_connector_api::Result;
 use weir_core::ChangeKind;
-use weir_operator_api::Result;
 use weir_postgres::{quote, unreachable};
 
 use crate::checksum::Checksum;
@@ -177,7 +177,7 @@ async fn read_page(
             output.position.snapshot_row_count += 1;
             last = Some(row);
         }
-        if output.is_full() {
+        if output.rows.is_full() {
             pass(last.take(), output);
             output.flush().await?;
         }

@@ -1,23 +1,22 @@
 //! The factory of `postgres_cdc_source`, which refuses at submission what would stop the job later.
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::{SourceProperties, WatermarkHold};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{OnMirror, Outlook};
+use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
+use weir_connector_api::replay::Replay;
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_core::{Settings, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
-use weir_operator_api::replay::Replay;
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split};
 use weir_postgres::UNREACHABLE;
+use weir_postgres::cdc::{ROWS, new_splits, snapshot_for_rehearsal};
 
 use crate::inspect::{Followed, REBUILD, ask_one, inspect};
 use crate::options::SOURCE;
 use crate::outlook::outlook;
-use crate::output::ROWS;
 use crate::position::Submission;
-use crate::reader::{CdcReader, Finished, HOLD};
+use crate::reader::{CdcReader, Finished};
 use crate::settings::{SourceSettings, Start};
 use crate::shards::{self, SavedTable, ShardName};
 use crate::visit::{Purpose, Visit};
@@ -33,52 +32,51 @@ fn places(settings: &Settings<'_>) -> Option<Places> {
     Some(server.places("hostname", server.data_set_name(&table)))
 }
 
-weir_connector_kit::source_factory!(PostgresCdcSource, SourceSettings);
+impl SourceFactory for PostgresCdcSource {
+    fn kind(&self) -> &'static str {
+        SOURCE.name
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(self)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = PostgresCdcSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        holds_watermark: Some(|source| {
-            !source.is_time_ordered && matches!(source.start, Start::Initial | Start::Snapshot)
-        }),
-        holds_only_for_snapshot: true,
-        shared_log: Some(|source| {
-            source.keeps_slot().then(|| format!("{} of {}", source.slot, source.login()))
-        }),
-        ..SourceKind::new(SOURCE.name, places)
-    };
-
-    fn configure(_: &PostgresCdcSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        let holds_watermark = !self.is_time_ordered && matches!(self.start, Start::Initial | Start::Snapshot);
+        SourceProperties {
+            parallelism_max: Some(1),
+            watermark_hold: holds_watermark.then_some(WatermarkHold::DuringSnapshot),
+            shared_log: self.keeps_slot().then(|| format!("{} of {}", self.slot, self.login())),
+            ..SourceProperties::new(self.schema.clone(), self.start == Start::Snapshot)
+        }
     }
 
-    fn replay(factory: &PostgresCdcSource) -> Option<&dyn Replay> {
-        Some(factory)
-    }
-
-    fn describe(self) -> SourceProperties {
-        let is_bounded = self.start == Start::Snapshot;
-        SourceProperties { schema: self.schema, is_bounded, can_project: false, parallelism_max: Some(1) }
-    }
-
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
-        let tables = submit(self).await?;
-        let hold = Split { index: HOLD, description: "the end of the snapshot".into(), position: None };
-        Ok(vec![Split { index: ROWS, description: shards::description(&tables), position: None }, hold])
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
+        let tables = submit(*self).await?;
+        Ok(new_splits(shards::description(&tables)))
     }
 
     /// Leaves the slot alone, which a running job may hold.
-    async fn check_input(self) -> Result<()> {
-        check_source(&Visit::begin(self, Purpose::Look).await?).await.map(drop)
+    async fn check_input(self: Box<Self>) -> Result<()> {
+        check_source(&Visit::begin(*self, Purpose::Look).await?).await.map(drop)
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
-        let now = self.slot;
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
+        let now = &self.slot;
         for description in descriptions.iter().filter(|description| description.as_map().is_some()) {
             let was = shards::of_stored(description, None)?.remove(0).submission.slot;
-            if was != now {
+            if was != *now {
                 let message = format!(
                     "the state was read from the slot '{was}', not '{now}': keep that name, or {REBUILD}"
                 );
@@ -88,29 +86,27 @@ impl ConfiguredSource for SourceSettings {
         Ok(())
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        // A snapshot needs neither a slot nor a publication.
-        let settings = changed(rehearsal.given, &[], [("start", "snapshot".into())]);
-        let note = Some("It gives the present rows of the table, and no updates or deletions.");
-        Ok(RehearsalInput { note, ..rehearsal.input(settings, Reading::Once).await? })
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        snapshot_for_rehearsal(request).await
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], _on_mirror: OnMirror) -> Result<Outlook> {
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
         let rows = splits.iter().find(|split| split.index == ROWS);
         let rows = rows.filter(|rows| rows.position.is_some() && self.start != Start::Snapshot);
         let tables = rows.map(shards::of_split).transpose()?.unwrap_or_default();
-        outlook(self, tables.into_iter().filter_map(|table| table.position).collect()).await
+        outlook(*self, tables.into_iter().filter_map(|table| table.position).collect()).await
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        self.log_reader(context, LogSeat::alone()).await
-    }
-
-    async fn log_reader(self, context: ReaderContext, seat: LogSeat) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         if context.splits.is_empty() && self.start == Start::Snapshot {
             return Ok(Box::new(Finished { is_in_round: self.round.is_some() }));
         }
-        Ok(Box::new(CdcReader::open(self, &context, seat)?))
+        let seat = context.log_seat.clone().unwrap_or_else(LogSeat::alone);
+        Ok(Box::new(CdcReader::open(*self, &context, seat)?))
     }
 }
 

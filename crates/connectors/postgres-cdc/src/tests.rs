@@ -7,21 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use tokio::time::timeout;
-use weir_connector_kit::configured::checked;
-use weir_core::{ChangeKind, Changes, CheckpointId, Clock, RetryHint, Settings, Value};
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{
-    BadRecord, Gauges, OperatorError, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split,
-    SplitPosition, Stall, SystemClock,
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{
+    BadRecord, Gauges, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
+    Stall, SystemClock, checked,
 };
+use weir_core::{ChangeKind, Changes, CheckpointId, Clock, RetryHint, Settings, Value};
 use weir_postgres::Connection;
-use weir_testkit::PostgresServer;
+use weir_postgres::cdc::options::KEY_BY_TABLE;
+use weir_postgres::cdc::{HOLD, ROWS};
 use weir_testkit::source_contract::{SettingsMap, context, lines, resume};
+use weir_testkit::{PostgresServer, TestSource};
 
 use crate::inspect::CHANGED;
-use crate::options::KEY_BY_TABLE;
 use crate::position::{Lsn, Position, Segment, Timeline};
-use crate::reader::HOLD;
 use crate::settings::SourceSettings;
 use crate::shards::{self, SavedTable};
 use crate::{PostgresCdcSource, pgoutput};
@@ -141,7 +140,7 @@ impl Saved {
 
 impl Job {
     pub async fn submit(settings: &SettingsMap) -> Result<Job> {
-        let splits = PostgresCdcSource.enumerate(&"source".into(), settings, 1).await?;
+        let splits = PostgresCdcSource.configured(settings).enumerate(1).await?;
         let (seen, gauges) = Default::default();
         Ok(Job { settings: settings.clone(), seen, batch_rows: 64, gauges, splits, seat: None, reader: None })
     }
@@ -159,8 +158,7 @@ impl Job {
             let context = context(&self.settings, self.splits.clone(), 2, self.batch_rows);
             let (clock, gauges) = (Arc::new(SystemClock::default()), self.gauges.clone());
             let (context, seat) = (ReaderContext { clock, gauges, ..context }, self.seat.clone());
-            self.reader =
-                Some(PostgresCdcSource.log_reader(context, seat.unwrap_or_else(LogSeat::alone)).await?);
+            self.reader = Some(PostgresCdcSource.reader(ReaderContext { log_seat: seat, ..context }).await?);
         }
         Ok(())
     }
@@ -182,7 +180,7 @@ impl Job {
             }
             SourceEvent::Bad(bad) => self.seen.bad.extend(bad),
             SourceEvent::SplitFinished(HOLD) if !self.seen.is_released => self.seen.is_released = true,
-            SourceEvent::SplitFinished(crate::output::ROWS) => self.seen.is_at_end = true,
+            SourceEvent::SplitFinished(ROWS) => self.seen.is_at_end = true,
             SourceEvent::EndOfInput => self.seen.has_ended = true,
             other => panic!("unexpected: {other:?}"),
         }
@@ -302,17 +300,9 @@ fn position_is_stored_with_its_version() {
         Segment { lsn: Lsn(16), last_key: Some(vec!["a".to_owned(), String::new()]) },
         Segment { lsn: Lsn(1 << 32), last_key: None },
     ];
-    let (membership, new_partitions) = ("7".to_owned(), ["8".to_owned()].into());
+    let membership = "7".to_owned();
     let (open, timeline) = (Some((Lsn(20), 3)), Some(Timeline { id: 2, begin: Some(Lsn(8)) }));
-    let position = Position {
-        lsn: Lsn(17),
-        open,
-        timeline,
-        segments,
-        membership,
-        new_partitions,
-        ..Position::default()
-    };
+    let position = Position { lsn: Lsn(17), open, timeline, segments, membership, ..Position::default() };
     assert_eq!(Position::of_value(&position.to_value()).unwrap(), position);
     let is_bounded = |commit| position.new_up_to(Lsn(commit)).is_some();
     assert_eq!([16, (1 << 32) - 1, 1 << 32].map(is_bounded), [true, true, false]);

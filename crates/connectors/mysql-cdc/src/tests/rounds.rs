@@ -1,13 +1,13 @@
 //! The rounds of a rebuild.
 
 use tokio::time::timeout;
-use weir_operator_api::replay::{Replay, ReplayRequest, SavedSplit};
-use weir_operator_api::{Result, SourceEvent, Split};
+use weir_connector_api::replay::{Replay, ReplayRequest, SavedSplit};
+use weir_connector_api::{Result, SourceEvent, Split};
+use weir_postgres::cdc::ROWS;
 use weir_testkit::source_contract::SettingsMap;
 
 use super::{DEADLINE, Job, ONE_ROW, PLAIN, assert_stops, server};
 use crate::MysqlCdcSource;
-use crate::output::ROWS;
 
 on_both_servers!(
     round_ends_exactly_where_the_serving_run_is,
