@@ -4,6 +4,7 @@ pub(crate) mod adoption_check;
 pub mod detector;
 mod heirs;
 pub mod incidents;
+mod migrate;
 pub mod pace;
 pub mod plan;
 pub mod poison;

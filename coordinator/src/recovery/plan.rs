@@ -16,18 +16,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{
-    ChannelState, INPUT_END_TABLE, Manifest, OperatorState, OperatorTaskState, SplitState, SubtaskState,
-    TaskState,
+    INPUT_END_TABLE, Manifest, OperatorState, OperatorTaskState, SplitState, SubtaskState, TaskState,
 };
+use weir_connector_api::division::Shares;
+use weir_connector_api::{SinkState, Split};
 use weir_core::{Changes, CheckpointId, OperatorUid, Problem, SubtaskIndex};
-use weir_graph::descriptor::{CHANGELOG, LAST_ROWS};
+use weir_graph::descriptor::CHANGELOG;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::NO_SUCH_UID;
 use weir_graph::{JobPlan, Phase, PlannedOperator, Vertex};
-use weir_operator_api::division::Shares;
-use weir_operator_api::{SinkState, Split};
 
 use super::heirs::{Heir, Sharing, SplitMoves, heirs};
+use super::migrate;
 use super::watermarks::Watermarks;
 use crate::checkpoint::complete::{is_local, local_uid, state_uid};
 use crate::splits::source::SourceSplits;
@@ -63,6 +63,7 @@ pub fn restore(
     unclaimed: UnclaimedState,
     divided: &BTreeMap<OperatorUid, Shares>,
 ) -> Result<RestoredState, Vec<Problem>> {
+    let manifest: &Manifest = &migrate::for_plan(manifest, plan);
     let states: BTreeMap<&OperatorUid, &OperatorState> =
         manifest.operators.iter().map(|operator| (&operator.uid, operator)).collect();
     let mut problems = problems(manifest, plan, &states, unclaimed);
@@ -77,8 +78,7 @@ pub fn restore(
         let mut moves = None;
         for operator in &vertex.operators {
             let uid = state_uid(operator);
-            let of_sink = rows_of_sink(operator, &states);
-            let Some(state) = states.get(&uid).copied().or(of_sink.as_ref()) else {
+            let Some(state) = states.get(&uid).copied() else {
                 // The part before an exchange is new, because the exchange is new. It gets the watermark of
                 // its other part.
                 let other = states.get(&operator.uid).copied().filter(|_| operator.phase == Phase::Local);
@@ -91,7 +91,7 @@ pub fn restore(
             let (least, has_ended) =
                 (Watermarks::least(state), state.subtasks.iter().all(|old| old.has_ended));
             let sharing = match operator.role {
-                PlannedRole::Operator if of_sink.is_none() => Sharing::Sets(moves.as_ref()),
+                PlannedRole::Operator => Sharing::Sets(moves.as_ref()),
                 _ => divided.get(&uid).map_or(Sharing::Opaque, Sharing::Divided),
             };
             let heirs = heirs(state, (vertex.parallelism, manifest.key_group_count), sharing);
@@ -111,8 +111,6 @@ pub fn restore(
                 let mut parts: Vec<SubtaskState> = parts.into_iter().map(part).collect();
                 if let Some(first) = parts.first_mut() {
                     first.ahead = watermarks.ahead;
-                    // Rows in flight to a sink go to the operator that keeps its rows now.
-                    let own = own.filter(|_| vertex.operators[0].uid == operator.uid);
                     first.channels = own.map(|own| own.channels.clone()).unwrap_or_default();
                     first.splits = share.iter().map(split_state).collect();
                     if subtask == 0 {
@@ -281,6 +279,7 @@ pub fn fits(manifest: &Manifest, plan: &JobPlan) -> bool {
     if !manifest.is_unaligned() {
         return true;
     }
+    let manifest = migrate::for_plan(manifest, plan);
     let edges: BTreeSet<String> = plan.edge_names().into_iter().collect();
     let mut planned = BTreeMap::new();
     for vertex in &plan.vertices {
@@ -289,10 +288,7 @@ pub fn fits(manifest: &Manifest, plan: &JobPlan) -> bool {
     manifest.operators.iter().all(|operator| match planned.get(&operator.uid) {
         Some(parallelism) => {
             let mut channels = operator.subtasks.iter().flat_map(|subtask| &subtask.channels);
-            let is_planned = |channel: &ChannelState| {
-                edges.contains(&channel.edge) || edges.contains(&before_sink(channel, &operator.uid).edge)
-            };
-            *parallelism == operator.parallelism && channels.all(is_planned)
+            *parallelism == operator.parallelism && channels.all(|channel| edges.contains(&channel.edge))
         }
         // Left out, or refused for itself; a part before an exchange that is gone had an edge that is gone.
         None => !is_local(&operator.uid),
@@ -302,7 +298,7 @@ pub fn fits(manifest: &Manifest, plan: &JobPlan) -> bool {
 fn has_state(operator: &OperatorState) -> bool {
     operator.subtasks.iter().any(|subtask| {
         // The end of the input is state of the task. What a sink notes of its target holds no output.
-        let notes = [INPUT_END_TABLE, weir_operator_api::target::TARGET_TABLE, "split-updates"];
+        let notes = [INPUT_END_TABLE, weir_connector_api::target::TARGET_TABLE, "split-updates"];
         let has_table = subtask.tables.iter().any(|table| !notes.contains(&table.name.as_str()));
         let is_empty = !has_table && subtask.splits.is_empty() && subtask.sink_states.is_empty();
         !is_empty || !subtask.committables.is_empty()
@@ -334,35 +330,6 @@ fn split_state(split: &Split) -> SplitState {
         position: split.position.clone(),
         is_finished: false,
     }
-}
-
-/// The rows that the sink kept itself in older versions. Now an operator before it keeps them.
-fn rows_of_sink(
-    operator: &PlannedOperator,
-    states: &BTreeMap<&OperatorUid, &OperatorState>,
-) -> Option<OperatorState> {
-    let sink = operator.uid.as_str().strip_suffix(LAST_ROWS)?.strip_suffix('~')?;
-    let sink = states.get(&OperatorUid::from(sink)).filter(|_| !states.contains_key(&operator.uid))?;
-    let rows = |subtask: &SubtaskState| SubtaskState {
-        tables: subtask.tables.clone(),
-        watermark_in: subtask.watermark_in,
-        watermark_out: subtask.watermark_out,
-        channels: subtask.channels.iter().map(|channel| before_sink(channel, &sink.uid)).collect(),
-        ..SubtaskState::new(subtask.subtask_index)
-    };
-    let subtasks = sink.subtasks.iter().map(rows).collect();
-    Some(OperatorState {
-        uid: operator.uid.clone(),
-        kind: operator.kind.clone(),
-        subtasks,
-        ..(*sink).clone()
-    })
-}
-
-/// A channel into such a sink, as it leads to the operator before it.
-fn before_sink(channel: &ChannelState, sink: &OperatorUid) -> ChannelState {
-    let edge = channel.edge.replace(&format!(" -> {sink} "), &format!(" -> {sink}~{LAST_ROWS} "));
-    ChannelState { edge, ..channel.clone() }
 }
 
 /// The part before an exchange that the plan no longer has. Its counts of late and bad records are kept.

@@ -18,6 +18,7 @@ pub mod task_state;
 pub mod error;
 
 mod json;
+mod migrate;
 mod packed;
 mod section_index;
 

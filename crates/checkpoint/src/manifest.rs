@@ -21,7 +21,7 @@ use crate::output::{self, OutputState};
 use crate::packed::{self, Packable, PackedBody};
 use crate::section_index::{Packing, SectionIndex};
 use crate::state_object::object_ref;
-use crate::{CheckpointError, Result, envelope, json};
+use crate::{CheckpointError, Result, envelope, json, migrate};
 
 /// The newest version of the format that this program writes and reads.
 pub const FORMAT_VERSION: u32 = 6;
@@ -402,7 +402,7 @@ impl Manifest {
                 let manifest: Manifest = PackedBody::open(body, place)?.decode(&indexes)?;
                 Manifest { packing: Some(Packing { indexes }), ..manifest }
             }
-            listed => from_json(listed, place, |operator| {
+            listed => migrate::from_json(listed, place, |operator| {
                 operator.get_mut("subtasks").and_then(Json::as_array_mut).into_iter().flatten().collect()
             })?,
         };
@@ -614,22 +614,4 @@ pub(crate) fn check_size(body: Vec<u8>, place: &str) -> Result<Vec<u8>> {
         return Err(CheckpointError::Malformed { place: place.to_owned(), reason });
     }
     Ok(body)
-}
-
-/// Decodes a body of a version before 6; `subtasks` finds the states of subtasks in an operator.
-pub(crate) fn from_json<T: serde::de::DeserializeOwned>(
-    (version, body): (u32, &[u8]),
-    place: &str,
-    subtasks: fn(&mut Json) -> Vec<&mut Json>,
-) -> Result<T> {
-    let read = || {
-        if version >= output::SINCE_VERSION {
-            return serde_json::from_slice(body);
-        }
-        let mut old: Json = serde_json::from_slice(body)?;
-        let operators = old.get_mut("operators").and_then(Json::as_array_mut);
-        operators.into_iter().flatten().flat_map(subtasks).for_each(output::upgrade);
-        serde_json::from_value(old)
-    };
-    read().map_err(|error| CheckpointError::Malformed { place: place.to_owned(), reason: error.to_string() })
 }

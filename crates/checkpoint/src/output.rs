@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value as Json, json};
 use weir_core::{CheckpointId, Value};
 
 use crate::manifest::{SectionRef, check_sections};
@@ -60,13 +59,4 @@ pub fn decode_sections(bytes: &[u8], place: &str) -> Result<Vec<SectionRef>> {
         serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
     check_sections(&sections).map_err(malformed)?;
     Ok(sections)
-}
-
-/// Converts the state of a subtask from an older version to the current one.
-pub(crate) fn upgrade(subtask: &mut Json) {
-    let Some(Json::Array(committables)) = subtask.get_mut("committables") else { return };
-    for (sequence, committable) in committables.iter_mut().enumerate() {
-        let description = committable.take();
-        *committable = json!({ "checkpoint": 0, "sequence": sequence, "description": description });
-    }
 }

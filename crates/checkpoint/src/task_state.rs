@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use weir_core::OperatorUid;
 
-use crate::manifest::{SubtaskState, check_subtask, from_json, seal};
+use crate::manifest::{SubtaskState, check_subtask, seal};
+use crate::migrate::from_json;
 use crate::packed::{self, Packable, PackedBody};
 use crate::{CheckpointError, Result, envelope, json};
 

@@ -9,12 +9,7 @@ use arrow_schema::{DataType, Field};
 use crate::batch::event_time_type;
 
 /// Suffix of the column that counts the overflows of a partial sum.
-const OVERFLOWS: &str = "#overflows";
-
-/// Whether partials of an older version may lack this column. It is null then.
-pub fn is_added_to_partials(field: &Field) -> bool {
-    field.name().ends_with(OVERFLOWS)
-}
+pub const OVERFLOWS: &str = "#overflows";
 
 /// An aggregate over the rows of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

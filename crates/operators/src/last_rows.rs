@@ -3,16 +3,14 @@
 //!
 //! Rows that memory does not hold are on disk, by key group. The state store then sorts them by key.
 
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
-use arrow_schema::{FieldRef, SchemaRef};
-use arrow_select::filter::filter_record_batch;
-use weir_core::key_hash::hash_columns;
-use weir_core::{Batch, EventTime, KeyGroup, KeyGroupRange};
+use arrow_array::{ArrayRef, RecordBatch};
+use arrow_schema::SchemaRef;
+use weir_core::{Batch, EventTime};
 use weir_graph::descriptor;
-use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
-use weir_state::layout::{Column, Layout, RestoredTables};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
+use weir_state::layout::RestoredTables;
 use weir_state::row_codec::RowCodec;
-use weir_state::{FrozenTable, KeySort, KeyedColumns, StateScope, StateSpace, StateStores, StateTable};
+use weir_state::{FrozenTable, KeySort, KeyedColumns, StateSpace, StateStores, StateTable};
 
 use crate::kept_rows::{AllRows, Applied, DiskLookup, KeptRows};
 use crate::long_rows::BATCH_BYTES;
@@ -20,18 +18,17 @@ use crate::long_rows::BATCH_BYTES;
 /// Rows that are read from disk before it is known how long they are.
 const READ_ROWS: usize = if cfg!(test) { 2 } else { 64 };
 
-/// The table of `file_sink`, from when the sink kept these rows itself.
-const SINK_TABLE: (&str, u32) = ("last-rows", 1);
+/// The name of its table in checkpoints.
+pub(crate) const TABLE: &str = "rows";
 
 /// Builds the operator of one subtask.
 pub fn create(kept: &descriptor::RowsByKey, context: &OperatorContext) -> Result<Box<dyn Operator>> {
     Ok(Box::new(LastRows {
-        kept: KeptRows::new("rows", &kept.key, context)?,
+        kept: KeptRows::new(TABLE, &kept.key, context)?,
         has_last_watermark: false,
         emitting: EmitState::Idle,
         key: kept.key.clone(),
         stores: context.stores.clone(),
-        key_groups: (context.key_groups, context.key_group_count),
         output: context.output.clone(),
         batch_rows: context.batch_rows.max(1),
         origin_us: context.clock.wall_unix_us(),
@@ -44,7 +41,6 @@ struct LastRows {
     has_last_watermark: bool,
     emitting: EmitState,
     key: Vec<String>,
-    key_groups: (KeyGroupRange, u32),
     stores: StateStores,
     output: SchemaRef,
     batch_rows: usize,
@@ -141,47 +137,6 @@ impl LastRows {
         }
         Ok(Progress::Done)
     }
-
-    /// Adds the rows of this subtask from the table of the sink, which has those of all subtasks.
-    fn restore_sink_table(&mut self, table: &StateTable) -> Result<()> {
-        let columns = |rows: &RecordBatch| -> String {
-            let spell = |field: &FieldRef| {
-                format!("{} {}", field.name(), weir_core::data_type::name(field.data_type()))
-            };
-            Vec::from_iter(rows.schema_ref().fields().iter().map(spell)).join(", ")
-        };
-        let column = |field: &FieldRef| {
-            let (name, data_type) = (field.name().clone(), field.data_type().clone());
-            let may_lack = field.is_nullable() && !self.key.contains(&name);
-            if may_lack { Column::optional(name, data_type) } else { Column::new(name, data_type) }
-        };
-        let layout = Layout::shared(SINK_TABLE.0, self.output.fields().iter().map(column).collect());
-        let (range, count) = self.key_groups;
-        for rows in &table.batches {
-            let read = layout
-                .read(rows)
-                .and_then(|read| Ok(RecordBatch::try_new(self.output.clone(), read.columns)?));
-            let rows = read.map_err(|error| {
-                let (found, name) = (columns(rows), &table.name);
-                let message = format!(
-                    "the last row per key cannot be restored: table '{name}' has the columns ({found})"
-                );
-                OperatorError::user("sink-state", message).because(error)
-            })?;
-            let keys = self.key.iter().map(|name| Ok(rows.column(rows.schema_ref().index_of(name)?).clone()));
-            let mut hashes = Vec::new();
-            hash_columns(&keys.collect::<Result<Vec<_>>>()?, &mut hashes)?;
-            let own: BooleanArray =
-                hashes.iter().map(|hash| Some(range.contains(KeyGroup::of(*hash, count)))).collect();
-            let own = filter_record_batch(&rows, &own)?;
-            self.kept.apply(
-                &Batch::new(own, self.origin_us),
-                (Applied::Last, DiskLookup::None),
-                |_, _, _| {},
-            )?;
-        }
-        Ok(())
-    }
 }
 
 impl Operator for LastRows {
@@ -226,14 +181,8 @@ impl Operator for LastRows {
         self.kept.spill_oldest()
     }
 
-    fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.has_last_watermark |= watermark == EventTime::MAX;
-        let is_sink_table = |table: &StateTable| {
-            (table.name.as_str(), table.version) == SINK_TABLE && table.scope == StateScope::Shared
-        };
-        for table in tables.extract_if(.., |table| is_sink_table(table)) {
-            self.restore_sink_table(&table)?;
-        }
         let mut restored = RestoredTables::new(tables);
         for rows in restored.take(self.kept.state().layout())? {
             self.kept.restore(&rows)?;

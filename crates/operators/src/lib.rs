@@ -3,6 +3,7 @@
 //! coordinator.
 
 pub mod create;
+pub mod migrate;
 pub mod planted;
 pub mod retimed_output;
 pub mod rewind;

@@ -13,11 +13,10 @@ use arrow_ipc::reader::StreamReader;
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, FieldRef, Schema, SchemaRef};
 use bytes::{Buf, Bytes};
-use weir_core::aggregate::is_added_to_partials;
 use weir_core::{Batch, EventTime, StreamElement};
-use weir_operator_api::dead_letter::is_added;
 
 use super::encode::STATE_ENCODING;
+use super::migrate;
 use crate::error::TaskError;
 use crate::input::ChannelPayload;
 
@@ -109,7 +108,7 @@ fn column_positions(written: &Schema, now: &Schema) -> Result<Vec<Option<usize>>
         // A column may have become nullable.
         let fits = |then: &FieldRef| then == field || (**then).clone().with_nullable(true) == **field;
         let is_there = written.fields().get(next).is_some_and(fits);
-        if !is_there && !is_added_to_partials(field) && !is_added(now, field.name()) {
+        if !is_there && !migrate::is_added_to_edge(now, field) {
             break;
         }
         positions.push(is_there.then_some(next));

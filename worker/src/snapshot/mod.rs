@@ -10,6 +10,7 @@ pub mod input_end;
 pub mod layers;
 pub mod letters;
 mod lost_objects;
+pub mod migrate;
 pub mod objects;
 pub mod pieces;
 pub mod plan_hash;

@@ -16,21 +16,19 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 use weir_checkpoint::{CheckpointStore, TaskState};
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{
+    Gauges, OperatorError, ReaderContext, Registry, SinkContext, SinkWriter, SourceReader, Split,
+};
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, EdgeId, EventTime, FencingToken, JobId, KeyGroupRange, OperatorUid};
 use weir_graph::descriptor::ADVANCE_WHEN_IDLE;
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, Phase, PlannedOperator, Vertex};
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{
-    Gauges, Operator, OperatorContext, OperatorError, ReaderContext, Registry, SinkContext, SinkWriter,
-    SourceReader, Split,
-};
+use weir_operator_api::{Operator, OperatorContext};
 
-use weir_operators::rewind::Rewind;
 use weir_state::{MemoryBudget, StateStores};
 
-use super::chain::restore::Rewinds;
 use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
 use super::detached_watermark;
@@ -51,6 +49,7 @@ use crate::inspect::Taps;
 use crate::output::EdgeWriter;
 use crate::snapshot::Checkpointing;
 use crate::snapshot::input_end;
+use crate::snapshot::migrate::TableConversions;
 use crate::snapshot::restore::{self, KeyedRows, RestoredTask, SectionReader};
 use crate::snapshot::rollback::{KeptState, LeftPoints, TaskPoints};
 use crate::snapshot::sink_log::SinkLog;
@@ -193,20 +192,6 @@ impl TaskRestore {
     }
 }
 
-/// Rewinds the tables that are restored at once, and returns the rewinds for the keyed rows that follow.
-fn rewind(planned: &[PlannedOperator], restoring: &mut TaskRestore) -> Result<Rewinds, TaskError> {
-    let mut rewinds = Rewinds::new();
-    for operator in planned {
-        let Some(latest) = restoring.native.record.rewound.get(operator.uid.as_str()) else { continue };
-        let rewind = Rewind::new(operator, EventTime(*latest));
-        for table in restoring.at_once.get_mut(&operator.uid).into_iter().flat_map(|own| &mut own.tables) {
-            rewind.apply(table).map_err(|error| TaskError::of_operator(&operator.uid, &error))?;
-        }
-        rewinds.insert(operator.uid.clone(), rewind);
-    }
-    Ok(rewinds)
-}
-
 /// A local phase has no keyed rows: those under its uid belong to the final phase.
 fn keyed_rows_of(planned: &PlannedOperator) -> KeyedRows {
     match (planned.role, planned.phase) {
@@ -248,7 +233,7 @@ impl TaskParts {
             begun = self.begin_restore(&planned) => begun,
         };
         let mut restoring = begun?;
-        let rewinds = rewind(&planned, &mut restoring)?;
+        let conversions = self.convert_tables(&planned, &mut restoring)?;
         for (uid, operator) in &mut restoring.at_once {
             // Operators that were heads of their chains can be in the middle of one now. A job once could not
             // be restored at a smaller parallelism.
@@ -267,9 +252,26 @@ impl TaskParts {
         let opened = opened.into_iter().flatten().collect();
         *self.counters.untimely_keys.lock() = UntimelyKeys::of_task(Arc::clone(&self.plan), self.key.vertex);
         let (mut runner, head) = self.assemble(&planned, opened);
-        runner.chain.rewind_rows(rewinds);
+        runner.chain.convert_rows_by(conversions);
         runner.chain.count_keys_in(Arc::clone(&runner.counters.untimely_keys));
         Ok(BuiltTask { runner, head, restoring })
+    }
+
+    /// Converts the tables that are restored at once, and returns the conversions for the keyed rows.
+    fn convert_tables(
+        &self,
+        planned: &[PlannedOperator],
+        restoring: &mut TaskRestore,
+    ) -> Result<TableConversions, TaskError> {
+        let groups = self.plan.options.key_group_count;
+        let range = KeyGroupRange::of_subtask(self.key.subtask.0, self.vertex().parallelism, groups);
+        let rewound = &restoring.native.record.rewound;
+        let latest = |uid: &OperatorUid| rewound.get(uid.as_str()).copied().map(EventTime);
+        let conversions = TableConversions::new(planned, range, groups, latest);
+        for (uid, operator) in &mut restoring.at_once {
+            operator.tables.iter_mut().try_for_each(|table| conversions.apply(uid, table))?;
+        }
+        Ok(conversions)
     }
 
     /// Fetches the state that is restored at once, on the control threads.
@@ -334,7 +336,7 @@ impl TaskParts {
             TaskError { operator: Some(planned.uid.clone()), ..TaskError::internal(DEPLOY_INVALID, message) }
         };
         let registry = &self.environment.registry;
-        weir_operator_api::job_files::check(registry.connectors(), &planned.kind, &planned.settings)
+        weir_connector_api::job_files::check(registry.connectors(), &planned.kind, &planned.settings)
             .map_err(|error| TaskError::of_operator(&planned.uid, &error))?;
         match planned.role {
             PlannedRole::Operator => {
@@ -350,13 +352,9 @@ impl TaskParts {
             PlannedRole::Source => {
                 let factory = registry.source(&planned.kind).ok_or_else(|| unknown("source"))?.clone();
                 let context = self.reader_context(planned);
-                let seat = self.log_seat.clone();
                 let opening = async move {
-                    let reader = match seat {
-                        Some(seat) => factory.log_reader(context, seat).await,
-                        None => factory.reader(context).await,
-                    };
-                    reader.map(OpenedOperator::Reader)
+                    let source = factory.configure_checked(&context.settings)?;
+                    source.reader(context).await.map(OpenedOperator::Reader)
                 };
                 self.bounded(planned, opening, cancel).await
             }
@@ -365,7 +363,10 @@ impl TaskParts {
                 let mut context = self.sink_context(planned);
                 context.restored =
                     restored.get(&planned.uid).map(|sink| sink.sinks.clone()).unwrap_or_default();
-                let opening = async move { factory.writer(context).await.map(OpenedOperator::Writer) };
+                let opening = async move {
+                    let sink = factory.configure_checked(&context.settings)?;
+                    sink.writer(context).await.map(OpenedOperator::Writer)
+                };
                 self.bounded(planned, opening, cancel).await
             }
         }
@@ -447,6 +448,7 @@ impl TaskParts {
             memory: Arc::clone(&self.environment.budget),
             clock: self.environment.clock.clone(),
             gauges: self.gauges(&planned.uid),
+            log_seat: self.log_seat.clone(),
         }
     }
 

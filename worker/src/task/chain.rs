@@ -21,6 +21,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use weir_checkpoint::RangeWatermark;
+use weir_connector_api::dead_letter::Sender;
+use weir_connector_api::{BadRecord, OperatorError, OperatorMetrics, SplitEvent};
 use weir_core::planted::{self, planted};
 use weir_core::{
     Barrier, Batch, CheckpointId, Clock, EdgeId, EventTime, JobId, OperatorUid, Passage, SplitIndex,
@@ -29,11 +31,7 @@ use weir_core::{
 use weir_graph::limits::OPERATORS_MAX;
 use weir_graph::{PlannedOperator, Target};
 use weir_operator_api::capability::SplitTracker;
-use weir_operator_api::dead_letter::Sender;
-use weir_operator_api::{
-    AlignedPosition, BadRecord, Operator, OperatorError, OperatorMetrics, Output, OutputTag, Progress,
-    SplitEvent,
-};
+use weir_operator_api::{AlignedPosition, Operator, Output, OutputTag, Progress};
 
 use self::blame::{InputRows, RunningOperators};
 use self::output::ChainOutput;
@@ -42,6 +40,7 @@ use super::suspects::SuspectGuard;
 use crate::error::TaskError;
 use crate::inspect::Tap;
 use crate::snapshot::OperatorSnapshot;
+use crate::snapshot::migrate::TableConversions;
 use crate::snapshot::take::counters;
 use crate::task_key::Fingerprint;
 
@@ -186,7 +185,7 @@ pub struct Chain {
     /// Whether an operator makes watermarks, and so reads the arrival times of rows.
     makes_watermarks: bool,
     tap: Option<Arc<Tap>>,
-    rewinds: restore::Rewinds,
+    conversions: TableConversions,
     largest_batch_bytes: usize,
 }
 
@@ -223,7 +222,7 @@ impl Chain {
             aligner,
             makes_watermarks,
             tap: None,
-            rewinds: restore::Rewinds::new(),
+            conversions: TableConversions::default(),
             largest_batch_bytes: 0,
         }
     }

@@ -1,14 +1,17 @@
 //! Restores at any parallelism, against what every record and every split must find: exactly one owner.
 
 use proptest::prelude::*;
-use weir_checkpoint::{CheckpointKind, Incarnation, ObjectRef, SectionRef, TableScope, TableState};
+use weir_checkpoint::{
+    ChannelState, CheckpointKind, Incarnation, ObjectRef, SectionRef, TableScope, TableState,
+};
+use weir_connector_api::division::{Division, Share};
+use weir_connector_api::target::TARGET_TABLE;
 use weir_core::{
     AttemptNumber, EdgeId, EventTime, FencingToken, JobId, KeyGroup, KeyGroupRange, SplitIndex, Value,
     VertexId,
 };
+use weir_graph::descriptor::LAST_ROWS;
 use weir_graph::{Edge, JobOptions, Partitioning};
-use weir_operator_api::division::{Division, Share};
-use weir_operator_api::target::TARGET_TABLE;
 
 use super::*;
 
@@ -281,7 +284,8 @@ fn rows_that_a_sink_kept_go_to_the_operator_before_it() {
     let sink =
         manifest.operators.iter_mut().find(|operator| operator.uid == "out".into()).expect("it is there");
     for (subtask, tag) in sink.subtasks.iter_mut().zip(500..) {
-        subtask.tables = vec![table("last-rows", TableScope::Shared, vec![section(0, 0, tag)])];
+        let rows = SectionRef { checksum: tag.into(), ..section(0, 0, tag) };
+        subtask.tables = vec![table("last-rows", TableScope::Shared, vec![rows])];
     }
     let mut plan = plan(2, 3);
     let keeper = operator("out~last_rows", LAST_ROWS, PlannedRole::Operator, Phase::Whole);

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use arrow_array::RecordBatch;
 use expect_test::expect;
 use proptest::prelude::*;
-use weir_core::{Batch, EventTime, OutputTag};
+use weir_core::{Batch, OutputTag};
 use weir_graph::descriptor::RowsByKey;
-use weir_state::{StateScope, StateTable};
 use weir_testkit::{Runner, context, read_rows, schema};
 
 use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
@@ -93,26 +91,4 @@ fn ended(runner: &mut Runner) -> Vec<String> {
     let rows = runner.recorder.rows(OutputTag::Main);
     runner.recorder.take();
     rows
-}
-
-/// In checkpoints from before this operator, the sink has all rows of all subtasks.
-#[test]
-fn rows_that_the_sink_kept_are_taken_over() {
-    let rows = read_rows(&schema(OUTPUT), "b 1\na 2\nc 3");
-    let of_sink = |rows: RecordBatch| {
-        let batches = vec![rows];
-        StateTable::new("last-rows", 1, StateScope::Shared, batches)
-    };
-    let mut runner = runner(10);
-    runner.restore(vec![of_sink(rows)], EventTime::MIN).expect("the state fits");
-    runner.run("rows c 4 2");
-    assert_eq!(ended(&mut runner), ["a 2", "b 1", "c 4"]);
-    let mut runner = self::runner(10);
-    let moved = read_rows(&schema("v BIGINT, k STRING"), "1 b\n2 a");
-    runner.restore(vec![of_sink(moved)], EventTime::MIN).expect("columns are known by their names");
-    assert_eq!(ended(&mut runner), ["a 2", "b 1"]);
-    let other = read_rows(&schema("k STRING, w STRING"), "b x");
-    let refused = self::runner(1).restore(vec![of_sink(other)], EventTime::MIN).expect_err("another column");
-    assert_eq!(refused.code, "sink-state");
-    assert!(refused.message.contains("has the columns (k STRING, w STRING)"), "{}", refused.message);
 }

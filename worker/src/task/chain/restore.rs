@@ -5,21 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use weir_core::{EventTime, OperatorUid, StreamElement};
-use weir_operators::rewind::Rewind;
 use weir_state::StateTable;
 
 use super::{Chain, NodeBody};
 use crate::error::TaskError;
+use crate::snapshot::migrate::TableConversions;
 use crate::snapshot::restore::RestoredOperator;
 use crate::snapshot::take::resume_counters;
 
-/// The operators whose watermark is rewound in this restore.
-pub(in crate::task) type Rewinds = BTreeMap<OperatorUid, Rewind>;
-
 impl Chain {
-    /// Rewinds the keyed rows that [`Chain::restore_rows`] gives to these operators.
-    pub(in crate::task) fn rewind_rows(&mut self, rewinds: Rewinds) {
-        self.rewinds = rewinds;
+    /// Converts the keyed rows that [`Chain::restore_rows`] gives to the operators.
+    pub(in crate::task) fn convert_rows_by(&mut self, conversions: TableConversions) {
+        self.conversions = conversions;
     }
 
     /// Restores the operators from a checkpoint, before any input, and sends their watermarks downstream.
@@ -62,9 +59,7 @@ impl Chain {
     ///
     /// **Errors**: state that it cannot read.
     pub fn restore_rows(&mut self, uid: &OperatorUid, mut table: StateTable) -> Result<(), TaskError> {
-        if let Some(rewind) = self.rewinds.get(uid) {
-            rewind.apply(&mut table).map_err(|error| TaskError::of_operator(uid, &error))?;
-        }
+        self.conversions.apply(uid, &mut table)?;
         for node in self.nodes.iter_mut().filter(|node| node.uid == *uid) {
             if let NodeBody::Operator(Some(operator)) = &mut node.body {
                 let taken = operator.restore(vec![table.clone()], node.watermark_in);
