@@ -4,7 +4,7 @@
 //! options, settings   what a user sets
 //! id, index           where the document of a row is
 //! piece               the last change of each document, in its stored form
-//! halves              first halves of updates that wait for the second
+//! migrate             the state of earlier releases
 //! writer              rows -> pieces, written ahead or sent at once
 //! sink                the factory, and the publisher of pieces
 //! item                the conditional writes of one change, and what their answers mean
@@ -20,12 +20,12 @@
 mod bulk;
 mod client;
 mod document;
-mod halves;
 mod id;
 mod index;
 mod inspect;
 mod item;
 mod keys;
+mod migrate;
 pub mod options;
 mod piece;
 mod rollover;

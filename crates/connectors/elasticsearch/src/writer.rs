@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use weir_connector_api::{
+    BadRecord, BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext,
+    SinkCut, SinkWriter, target,
+};
 use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
 use weir_core::batch::{CHANGE_COLUMN, is_changing};
 use weir_core::{Batch, ChangeKind, Settings, Value};
 use weir_formats::spelling::Spelled;
 use weir_formats::{Encode, json};
-use weir_operator_api::{
-    BadRecord, BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext,
-    SinkCut, SinkWriter, target,
-};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bulk::{DOCUMENT, Sender};
 use crate::client::UNAVAILABLE;
 use crate::document::whole_columns;
-use crate::halves;
 use crate::id::Ids;
 use crate::inspect::PATIENCE;
+use crate::migrate;
 use crate::piece::{self, Buffer};
 use crate::settings::{Layout, SinkSettings};
 
@@ -77,7 +77,7 @@ impl Writer {
             encoder: layout.spelling.json(&input.project(&columns)?),
             id_prefix: format!("{:016x}", xxh3_64(own.as_bytes())),
             id_count: 0,
-            buffer: halves::restore(&context, &sender.settings)?,
+            buffer: migrate::unsent_deletes(&context, &sender.settings)?,
             memory: context.memory.buffer(),
             since: Duration::ZERO,
             written_ahead: Vec::new(),

@@ -20,6 +20,8 @@
 //! savepoint, for source and sink. `success.rs` marks partitions for their readers, and `bucket_layout.rs`
 //! decides whether a SQL table in a bucket gets any. `held_parts.rs` lets parts outlast checkpoints.
 //! `overwrite.rs` finds and removes the files that a job replaces.
+//!
+//! `migrate.rs` converts what earlier releases stored.
 
 pub mod append_log;
 pub mod append_sink;
@@ -41,6 +43,7 @@ mod lake;
 pub mod layout;
 pub mod lookup;
 pub mod metadata;
+mod migrate;
 mod names;
 mod objects;
 pub mod options;

@@ -16,9 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use encoding_rs::Encoding;
+use weir_connector_api::{OperatorError, Result, Split};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result, Split};
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::migrate;
 
 /// Bytes of a file that are hashed to recognize it.
 pub const CHECK_BYTES: usize = 4096;
@@ -147,7 +149,7 @@ impl FilePosition {
     /// **Errors**: internal, when another source wrote it.
     pub fn of_split(split: &Split) -> Result<FilePosition> {
         let Some(value) = &split.position else { return Ok(FilePosition::default()) };
-        FilePosition::of_value(value).ok_or_else(|| {
+        FilePosition::of_value(&migrate::position(value.clone())).ok_or_else(|| {
             OperatorError::internal(format!("not a position in a split of a file source: {value}"))
         })
     }
@@ -159,13 +161,7 @@ impl FilePosition {
             _ => None,
         };
         let number = |name: &str| map.get(name).and_then(of_number);
-        let (emitted_until, emitted_bad) = match (map.get("emitted_bad"), number("bad_until")) {
-            (Some(Value::List(bad)), _) => {
-                (number("emitted_until")?, bad.iter().map(of_number).collect::<Option<_>>()?)
-            }
-            (None, Some(_)) if number("rows").is_some() => (0, BTreeSet::new()),
-            _ => return None,
-        };
+        let Some(Value::List(emitted_bad)) = map.get("emitted_bad") else { return None };
         let text = |name: &str| map.get(name).and_then(Value::as_text);
         let check = match (number("check_bytes"), text("check")) {
             (Some(len), Some(hash)) => Some(ContentCheck { len, hash: u64::from_str_radix(hash, 16).ok()? }),
@@ -185,8 +181,8 @@ impl FilePosition {
                 check,
                 counted_rows: number("rows").unwrap_or_default(),
             },
-            emitted_until,
-            emitted_bad,
+            emitted_until: number("emitted_until")?,
+            emitted_bad: emitted_bad.iter().map(of_number).collect::<Option<_>>()?,
             bad_until: number("bad_until").unwrap_or_default(),
             newest_us: text("newest_us").map(str::parse).transpose().ok()?,
         })

@@ -10,20 +10,20 @@ use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
-use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{Batch, EventTime};
-use weir_formats::Encode;
-use weir_operator_api::sink::REQUESTS_TABLE;
-use weir_operator_api::{
+use weir_connector_api::{
     BackgroundDelivery, BadRecord, BufferShare, CommitControl, OperatorError, PreparedItem, PreparedOutput,
     Result, SinkContext, SinkCut, SinkWriter,
 };
+use weir_core::batch::CHANGE_COLUMN;
+use weir_core::{Batch, EventTime};
+use weir_formats::Encode;
 
 use crate::bucket::{BucketAccess, UNSIZED_BYTES_MAX};
 use crate::commit::{FileCommit, JoinedFile};
 use crate::confine::check_parts;
 use crate::held_parts::{self, HeldPart, HeldParts, RollingPolicy};
 use crate::join::{PartJoiner, require};
+use crate::migrate;
 use crate::names::{HiddenFileKind, PartId, PartNames};
 use crate::overwrite::{self, OldFiles};
 use crate::part::{PartChunk, PartPaths, PartWriter};
@@ -116,7 +116,7 @@ impl FileSinkWriter {
         context: SinkContext,
     ) -> Result<FileSinkWriter> {
         let mut writer = FileSinkWriter::new(settings, access, context)?;
-        writer.check_rows()?;
+        migrate::check_sink_state(&writer.context.restored, &writer.settings)?;
         let (names, saved) = (writer.names.clone(), writer.saved.clone());
         let (storage, mut storages) = (writer.storage.clone(), writer.storages.clone());
         let takes_over = writer.context.subtask.0 == 0 || writer.context.restarted_within.is_some();
@@ -219,19 +219,6 @@ impl FileSinkWriter {
             saved,
             watermark: EventTime::MIN,
         })
-    }
-
-    /// Checkpoints of older versions keep the last row per key in the sink. Today the operator before a sink
-    /// with `upsert_key` restores them.
-    fn check_rows(&self) -> Result<()> {
-        let mut tables = self.context.restored.iter().flat_map(|state| &state.tables);
-        let has_rows = tables.any(|table| table.name != REQUESTS_TABLE);
-        if has_rows && self.settings.upsert_key.is_none() {
-            let message =
-                "the checkpoint holds the last row per key, and the sink has no upsert_key any more";
-            return Err(OperatorError::user("sink-state", message));
-        }
-        Ok(())
     }
 
     /// Starts a blocking step after the previous one has ended.

@@ -11,18 +11,16 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, UInt32Type};
 use arrow_array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
 use bytes::Bytes;
+use weir_connector_api::division::{Division, Shares, saved_parallelism};
+use weir_connector_api::{OperatorError, PreparedOutput, Result, SinkContext, SinkState, StateTable};
 use weir_core::{KeyGroup, KeyGroupRange, Value};
-use weir_operator_api::division::{Division, Shares, saved_parallelism};
-use weir_operator_api::{OperatorError, PreparedOutput, Result, SinkContext, SinkState, StateTable};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::idempotency::{KeyMaker, Round};
 use crate::queue::Request;
 
-const REQUESTS: &str = weir_operator_api::sink::REQUESTS_TABLE;
+const REQUESTS: &str = weir_connector_api::sink::REQUESTS_TABLE;
 const SEEN: &str = "seen";
-/// A column of requests that older versions neither write nor read.
-const PROVENANCE: &str = "provenance";
 const VERSION: u32 = 1;
 
 /// The state at a cut.
@@ -41,7 +39,7 @@ pub fn save(requests: &[Arc<Request>], keys: &KeyMaker, context: &SinkContext) -
             ("body", Arc::new(BinaryArray::from_iter_values(requests.iter().map(|request| &request.body)))),
             ("lane", Arc::new(lanes)),
             ("created_us", Arc::new(created)),
-            (PROVENANCE, Arc::new(BinaryArray::from_iter_values(provenance))),
+            ("provenance", Arc::new(BinaryArray::from_iter_values(provenance))),
         ];
         tables.push(StateTable::keyed(REQUESTS, VERSION, requests.iter().map(group).collect(), columns)?);
     }
@@ -100,7 +98,7 @@ pub fn requests(context: &SinkContext) -> Result<Vec<Request>> {
         let (places, lanes, created) = (numbers(rows, 1)?, numbers(rows, 4)?, numbers(rows, 5)?);
         let keys = rows.column(2).as_string_opt::<i32>().ok_or_else(foreign)?;
         let bodies = rows.column(3).as_binary_opt::<i32>().ok_or_else(foreign)?;
-        let provenance = rows.column_by_name(PROVENANCE).and_then(|column| column.as_binary_opt::<i32>());
+        let provenance = rows.column(6).as_binary_opt::<i32>().ok_or_else(foreign)?;
         for row in 0..rows.num_rows() {
             let group = KeyGroup(u16::try_from(groups.value(row)).map_err(|_| foreign())?);
             if context.key_groups.contains(group) {
@@ -109,7 +107,7 @@ pub fn requests(context: &SinkContext) -> Result<Vec<Request>> {
                     body: Bytes::copy_from_slice(bodies.value(row)),
                     lane: lanes.is_valid(row).then(|| lanes.value(row) as u64),
                     created_us: created.value(row),
-                    provenance: provenance.map_or_else(Vec::new, |column| column.value(row).to_vec()),
+                    provenance: provenance.value(row).to_vec(),
                 };
                 requests.push((places.value(row), request));
             }
@@ -196,7 +194,7 @@ mod tests {
     fn one_share_gives_the_round_that_the_whole_state_gives() {
         for (before, now) in [(32, 32), (32, 7), (7, 32), (1, 2)] {
             let whole = saved(before, 0);
-            for (index, own) in (0..).zip(divided(&crate::sink::HttpSink::allowing(""), &whole, now)) {
+            for (index, own) in (0..).zip(divided(|of| Some(divide(of)), &whole, now)) {
                 assert_eq!((own.len(), own[0].tables.len()), (1, usize::from(before == now)));
                 let read = |states| format!("{:?}", round(&subtask(index, now, states)).expect("ours"));
                 assert_eq!(read(&own), read(&whole));

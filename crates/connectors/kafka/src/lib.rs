@@ -18,6 +18,7 @@
 //! reader      messages -> rows, with an offset per partition (worker)
 //! key_columns keys -> columns (worker)
 //! change_events records of databases -> any number of rows; tombstones -> deletions (worker)
+//! migrate     positions of earlier releases -> today's form (pure)
 //! lag         how far a reader is behind (worker)
 //! sink        rows -> records, written ahead into the checkpoint (worker)
 //! updates     deletions that a refused update must not cause (worker)
@@ -66,6 +67,7 @@ mod limits;
 mod login;
 mod marker;
 mod memory;
+mod migrate;
 mod mirror;
 mod native;
 pub mod options;

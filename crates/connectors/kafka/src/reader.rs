@@ -18,15 +18,15 @@ use arrow_array::{
 use arrow_select::filter::filter_record_batch;
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
+use weir_connector_api::equal_items::EqualItems;
+use weir_connector_api::{
+    BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, Stall,
+};
 use weir_core::{
     ArrivalTimes, Batch, ChangeKind, CheckpointId, Provenance, ProvenanceBuilder, SourceRecord, SplitIndex,
     Value,
 };
 use weir_formats::{BadText, Decode, DecodePosition};
-use weir_operator_api::equal_items::EqualItems;
-use weir_operator_api::{
-    BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, Stall,
-};
 
 use crate::arrays::{self, ArrayRows, EmittedItems, ItemPlace};
 use crate::change_events::{self, Deletions, Tombstones};
@@ -37,6 +37,7 @@ use crate::key_columns::{DecodedKeys, KeyDecoder, MessageRows};
 use crate::lag::{LagWatch, ReadPartition};
 use crate::landmarks::{self, Landmark, Landmarks};
 use crate::memory::READER_BYTES;
+use crate::migrate;
 use crate::partitions::PartitionSplit;
 use crate::source_settings::{MetadataField, SourceSettings};
 
@@ -428,13 +429,6 @@ fn begin(mut fetcher: Fetcher, changes: FetchChanges) -> Fetching {
     })
 }
 
-/// The error for a position of an older version that does not say which bad records were emitted.
-fn older_position() -> OperatorError {
-    let message = "the checkpoint was written by an older version of Weir between a bad record and the rows \
-                   around it: restore an earlier or a later one, or let the older version write another";
-    OperatorError::user("state-incompatible", message)
-}
-
 fn slower_than_compaction(PartitionProgress { name, partition, .. }: &PartitionProgress) -> OperatorError {
     let message = format!(
         "the rebuild has been reading partition {partition} of '{name}' for longer than the topic's \
@@ -448,11 +442,9 @@ fn lost(what: &str) -> OperatorError {
     OperatorError::internal(format!("{what}: the partitions cannot be read on"))
 }
 
-/// The offset that a consumer group gets for a position: it is behind the ends of transactions, unless the
-/// position is of a release that did not store those.
+/// The offset that a consumer group gets for a position: it is behind the ends of transactions.
 pub fn group_offset(position: &Value) -> Option<i64> {
-    let fields = position.as_map()?;
-    fields.get("seen").or(fields.get("next"))?.as_text()?.parse().ok()
+    PartitionProgress::default().restored(position).ok().map(|progress| progress.seen)
 }
 
 /// The position of a reader that has just emitted this record.
@@ -479,42 +471,28 @@ impl PartitionProgress {
         Value::Map(fields.map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
-    fn restored(self, position: &Value) -> Result<PartitionProgress> {
+    fn restored(self, stored: &Value) -> Result<PartitionProgress> {
+        let position = migrate::position(stored.clone());
         let read = || {
             let map = position.as_map()?;
-            let number = |name: &str| map.get(name)?.as_text()?.parse().ok();
+            let number = |name: &str| map.get(name)?.as_text()?.parse::<i64>().ok();
             let Some(Value::Integer(epoch)) = map.get("epoch") else { return None };
-            let next = number("next")?;
-            let emitted = match (map.get("emitted_bad"), number("bad_until")) {
-                (Some(Value::List(emitted)), _) => {
-                    emitted.iter().map(|offset| offset.as_text()?.parse().ok()).collect::<Option<_>>()?
-                }
-                // Older versions did not name the bad records. Between two runs there are none to name.
-                (None, Some(bad_until)) if bad_until <= next => BTreeSet::new(),
-                _ => return None,
-            };
-            Some((next, i32::try_from(*epoch).ok()?, emitted, EmittedItems::of_position(map)?))
+            let Some(Value::List(emitted)) = map.get("emitted_bad") else { return None };
+            let emitted_bad = emitted.iter().map(|offset| offset.as_text()?.parse().ok());
+            Some(PartitionProgress {
+                next: number("next")?,
+                epoch: i32::try_from(*epoch).ok()?,
+                seen: number("seen")?,
+                emitted_bad: emitted_bad.collect::<Option<_>>()?,
+                emitted_items: EmittedItems::of_position(map)?,
+                deleted_key: map.get("deleted_key").and_then(|hash| hash.as_text()?.parse().ok()),
+                landmarks: Landmarks::of_position(&position),
+                deadline_ms: number("deadline_ms"),
+                ..self
+            })
         };
-        let (next, epoch, emitted_bad, emitted_items) = read().ok_or_else(|| {
-            if position.as_map().is_some_and(|map| map.contains_key("bad_until")) {
-                return older_position();
-            }
-            OperatorError::internal(format!("not a position in a partition of Kafka: {position}"))
-        })?;
-        let deleted_key = position.as_map().and_then(|map| map.get("deleted_key")?.as_text()?.parse().ok());
-        let deadline_ms = position.as_map().and_then(|map| map.get("deadline_ms")?.as_text()?.parse().ok());
-        let seen = group_offset(position).unwrap_or(next);
-        let landmarks = Landmarks::of_position(position);
-        Ok(PartitionProgress {
-            next,
-            epoch,
-            seen,
-            emitted_bad,
-            emitted_items,
-            deleted_key,
-            landmarks,
-            deadline_ms,
-            ..self
+        read().ok_or_else(|| {
+            OperatorError::internal(format!("not a position in a partition of Kafka: {stored}"))
         })
     }
 }
@@ -756,7 +734,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_of_the_version_before_are_taken_or_refused_for_good() {
+    fn positions_are_read_with_and_without_the_seen_offset() {
         let at = |next| PartitionProgress {
             name: "t".into(),
             partition: 0,
@@ -765,13 +743,6 @@ mod tests {
             seen: next,
             ..PartitionProgress::default()
         };
-        let restored = |bad_until: &str| {
-            let position =
-                [("next", "7".into()), ("epoch", Value::Integer(3)), ("bad_until", bad_until.into())];
-            at(0).restored(&Value::from(position))
-        };
-        assert_eq!(restored("7").expect("all bad records are before it"), at(7));
-        assert_eq!(restored("8").expect_err("which records were emitted?").code, "state-incompatible");
         let unseen =
             [("next", "7".into()), ("epoch", Value::Integer(3)), ("emitted_bad", Value::List(vec![]))];
         assert_eq!(at(0).restored(&Value::from(unseen)).expect("it is released"), at(7));

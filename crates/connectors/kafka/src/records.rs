@@ -7,16 +7,14 @@
 //!           value, headers
 //! header    length of the name i32, of the value i32, name, value
 //! ```
-//! Numbers are little-endian; a length of -1 is null. Version 1 had no headers, and is still read.
+//! Numbers are little-endian; a length of -1 is null.
 //!
 //! The partition is chosen before the record is written: a topic that got more partitions in between would
 //! otherwise change the order of a key's records.
 
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 const VERSION: u8 = 2;
-/// The version without headers.
-const WITHOUT_HEADERS: u8 = 1;
 /// The bytes of a record before its key.
 pub const HEAD_BYTES: usize = 24;
 
@@ -120,14 +118,10 @@ pub fn read(
     mut take: impl FnMut(OutputRecord<'_>) -> Result<bool>,
 ) -> Result<usize> {
     let mut piece = whole;
-    let has_headers = match piece.split_off_first() {
-        None | Some(&VERSION) => true,
-        Some(&WITHOUT_HEADERS) => false,
-        Some(version) => {
-            let message = format!("written-ahead records have version {version}: use a newer Weir");
-            return Err(OperatorError::user("sink-log", message));
-        }
-    };
+    if let Some(version) = piece.split_off_first().filter(|version| **version != VERSION) {
+        let message = format!("written-ahead records have version {version}: use a newer Weir");
+        return Err(OperatorError::user("sink-log", message));
+    }
     if from > 0 {
         piece = whole.get(from..).ok_or_else(damaged)?;
     }
@@ -137,7 +131,7 @@ pub fn read(
         let time = piece.split_off(..8).ok_or_else(damaged)?;
         let time_ms = i64::from_le_bytes(time.try_into().map_err(|_| damaged())?);
         let lengths = [take_length(&mut piece)?, take_length(&mut piece)?];
-        let headers = if has_headers { take_length(&mut piece)? } else { 0 };
+        let headers = take_length(&mut piece)?;
         let key = take_bytes(&mut piece, lengths[0])?;
         let value = take_bytes(&mut piece, lengths[1])?;
         let headers = take_bytes(&mut piece, headers)?.unwrap_or_default();
@@ -240,21 +234,17 @@ mod tests {
         };
         let mut piece = Vec::new();
         records(&headers).into_iter().for_each(|record| write(record, &mut piece));
-        let second = b"\x02\x03\0\0\0\x02\x01\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\x12\0\0\0kvw\
+        let golden = b"\x02\x03\0\0\0\x02\x01\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\x12\0\0\0kvw\
             \x01\0\0\0\x01\0\0\0hx\0\0\0\0\xff\xff\xff\xff\
             \0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0";
-        assert_eq!(piece, second);
-        let first = b"\x01\x03\0\0\0\x02\x01\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0kvw\
-            \0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff";
-        for (piece, headers) in [(second.as_slice(), headers.as_slice()), (first.as_slice(), &[])] {
-            let mut expected = records(headers).into_iter();
-            read(piece, 0, |record| {
-                assert_eq!(Some(record), expected.next());
-                Ok(true)
-            })
-            .expect("it is whole");
-            assert_eq!(expected.next(), None);
-        }
+        assert_eq!(piece, golden);
+        let mut expected = records(&headers).into_iter();
+        read(golden, 0, |record| {
+            assert_eq!(Some(record), expected.next());
+            Ok(true)
+        })
+        .expect("it is whole");
+        assert_eq!(expected.next(), None);
         let found = read_headers(&headers).expect("they are whole");
         assert_eq!(found, [("h", Some(b"x".as_slice())), ("", None)]);
         assert!(read_headers(&headers[..headers.len() - 1]).is_err());

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{OperatorError, Result, Split};
 use weir_core::Value;
 use weir_formats::SchemaVersions;
-use weir_operator_api::{OperatorError, Result, Split};
 
 /// Hash keys. The greatest key counts as the one before it.
 pub type Keys = Range<u128>;
@@ -241,7 +241,6 @@ impl Frontier {
 pub struct Origin {
     pub stream: String,
     pub created_ms: i64,
-    #[serde(default)]
     pub retention_hours: i64,
     pub start_ms: Option<i64>,
     pub end_ms: Option<i64>,

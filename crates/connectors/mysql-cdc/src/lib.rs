@@ -6,6 +6,7 @@
 //! settings    the settings of the source
 //! gtid        sets of transactions, by GTIDs or by places in the log
 //! position    what checkpoints store
+//! migrate     what earlier releases stored -> today's form
 //! session     a connection with time limits
 //! history     does the server have what follows a position?
 //! log         the log as entries
@@ -43,6 +44,7 @@ mod json;
 mod layout;
 mod locate;
 mod log;
+mod migrate;
 pub mod options;
 mod output;
 mod position;

@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::checksum::Checksum;
-use weir_postgres::stored::{count, field, items, optional};
+use weir_postgres::stored::{field, items, optional};
 
 use crate::column::Shape;
 use crate::definition::Definition;
 use crate::gtid::{Gtid, GtidSet, Naming};
+use crate::migrate;
 
-/// The stored form of one position. Weir 0.2 reads it, but only with GTIDs and without renamed columns.
-const ONE_TABLE: i64 = 1;
-/// A list of those.
-const TABLES: i64 = 2;
+/// The version with which the position of each table is marked.
+pub const ONE_TABLE: i64 = 1;
+/// The version of the stored form, which is a list of those.
+pub const TABLES: i64 = 2;
 
 /// Printed values: those of the declared columns, and then those of the primary key.
 pub type Row = Vec<Option<String>>;
@@ -92,22 +93,15 @@ pub struct Position {
 }
 
 pub fn to_value(positions: &[Position]) -> Result<Value> {
-    if let [only] = positions
-        && only.done.naming() == Naming::Gtids
-        && only.renamed.is_empty()
-    {
-        return only.to_value();
-    }
     let tables = positions.iter().map(Position::to_value).collect::<Result<_>>()?;
     Ok(Value::from([("version", TABLES.into()), ("tables", Value::List(tables))]))
 }
 
 pub fn of_value(value: &Value) -> Result<Vec<Position>> {
-    let read = match field(value, "version").and_then(count).map(|version| version as i64) {
-        Some(ONE_TABLE) => Position::of_value(value).map(|only| vec![only]),
-        Some(TABLES) => field(value, "tables").and_then(|tables| items(tables, Position::of_value)),
-        _ => None,
-    };
+    let value = migrate::positions(value.clone());
+    let is_known = field(&value, "version") == Some(&Value::Integer(TABLES));
+    let tables = field(&value, "tables").filter(|_| is_known);
+    let read = tables.and_then(|tables| items(tables, Position::of_value));
     read.ok_or_else(|| {
         let message = "the position in MySQL's log has an unknown form: use the release that stored it";
         OperatorError::user("state-incompatible", message)
@@ -195,25 +189,5 @@ impl Position {
         self.done.add(end);
         self.open.retain(|(open, _)| !self.done.contains(open));
         self.drop_passed_segments();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn position_of_the_last_release_opens() {
-        let json = r#"{"database":"d","table":"t","follows_log":true,"is_in_snapshot":false,"segments":[],
-            "order":"id ","done":{"00000000-0000-0000-0000-000000000007":[[1,5]]},"open":[],"last":null,
-            "shapes":{"id":{"Number":0}},"prepared":[],"summed_key":["id"],"verified_us":1,"epoch":"e",
-            "doubt":null,"cleared":{}}"#;
-        let checksum = Value::from([("keys", "9".into()), ("columns", Value::List(Vec::new()))]);
-        let stored = Value::from([("version", 1.into()), ("json", json.into()), ("checksum", checksum)]);
-        let positions = of_value(&stored).expect("it opens");
-        assert!(positions[0].done.contains(&Gtid::new(7, None, 5)) && positions[0].checksum.is_some());
-        let again = to_value(&positions).expect("it is stored");
-        assert_eq!(field(&again, "version"), field(&stored, "version"));
-        assert_eq!(field(&again, "checksum"), field(&stored, "checksum"));
     }
 }

@@ -6,6 +6,7 @@
 //! settings    the settings of the source
 //! position    what checkpoints store, with `identity`
 //! shards      the tables of a pattern, and their stored form
+//! migrate     what earlier releases stored -> today's form
 //! discovery   finds those that are created later
 //! inspect     can this table be followed? With `storage` and `publication`
 //! guard       has it changed outside its log?
@@ -36,6 +37,7 @@ mod guard;
 mod identity;
 mod inspect;
 mod log;
+mod migrate;
 pub mod options;
 mod outlook;
 mod output;

@@ -9,12 +9,12 @@
 //! a commit at 0/D0 is new for keys up to 900; the third segment contains it already
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::checksum::Checksum;
 use crate::identity::{Identity, Known};
@@ -85,8 +85,6 @@ pub struct Position {
     pub kept: Arc<BTreeMap<Key, BTreeMap<String, String>>>,
     /// Only the stored form has it: the reader adds it at a checkpoint.
     pub known: Option<Box<Known>>,
-    /// What a position without `known` has instead: the ids of partitions that the submission lacks.
-    pub new_partitions: BTreeSet<String>,
 }
 
 /// The description of the split with the rows.
@@ -110,11 +108,13 @@ impl Lsn {
         Some(Lsn(half(high)? << 32 | half(low)?))
     }
 
-    fn to_value(self) -> Value {
+    /// The stored form.
+    pub fn to_value(self) -> Value {
         Value::Text(self.to_string())
     }
 
-    fn of_value(value: &Value) -> Option<Lsn> {
+    /// Reads the stored form.
+    pub fn of_value(value: &Value) -> Option<Lsn> {
         Lsn::parse(value.as_text()?)
     }
 }
@@ -217,7 +217,6 @@ impl Position {
             ("open", self.open.map_or(Value::Null, open)),
             ("segments", Value::List(self.segments.iter().map(segment).collect())),
             ("membership", self.membership.as_str().into()),
-            ("new_partitions", list(&Vec::from_iter(self.new_partitions.iter().cloned()))),
         ])
     }
 
@@ -236,18 +235,12 @@ impl Position {
         };
         let kept = |of: &Value| Some((of_list(field(of, "key")?)?, of_map(field(of, "row")?)?));
         versioned(value, || {
-            let (lsn, open) = (Lsn::of_value(field(value, "lsn")?)?, optional(value, "open", open)?);
-            let segments = items(field(value, "segments")?, segment)?;
-            let points = segments
-                .iter()
-                .map(|of| of.lsn)
-                .chain(open.map(|(commit, _)| Lsn(commit.0.saturating_add(1))));
             Some(Position {
-                reach: optional(value, "reach", Lsn::of_value)?.unwrap_or(points.fold(lsn, Lsn::max)),
+                reach: Lsn::of_value(field(value, "reach")?)?,
                 reach_unix_us: optional(value, "reach_unix_us", |of| of.as_text()?.parse::<i64>().ok())?,
-                lsn,
-                open,
-                segments,
+                lsn: Lsn::of_value(field(value, "lsn")?)?,
+                open: optional(value, "open", open)?,
+                segments: items(field(value, "segments")?, segment)?,
                 timeline: optional(value, "timeline", timeline)?,
                 checksum: optional(value, "checksum", Checksum::of_value)?,
                 absent_count: optional(value, "absent_count", count)?.unwrap_or_default(),
@@ -257,7 +250,6 @@ impl Position {
                 ),
                 known: optional(value, "known", Known::of_value)?.map(Box::new),
                 membership: text(field(value, "membership")?)?,
-                new_partitions: optional(value, "new_partitions", of_list)?.into_iter().flatten().collect(),
             })
         })
     }

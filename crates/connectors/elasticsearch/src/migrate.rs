@@ -1,16 +1,17 @@
-//! Reads the state `first-halves` of Weir 0.2: the documents whose retraction had not been sent. *Pure*.
+//! Converts the state that earlier releases stored. *Pure*.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
+use weir_connector_api::{Result, SinkContext};
 use weir_core::KeyGroup;
-use weir_operator_api::{Result, SinkContext};
 
 use crate::piece::{Buffer, unreadable};
 use crate::settings::SinkSettings;
 
-/// A buffer with the deletes of the subtask's keys. A second half that was in flight comes first, and takes
-/// the place of its delete. A job with another `index` deletes nothing in the former.
-pub fn restore(context: &SinkContext, settings: &SinkSettings) -> Result<Buffer> {
+/// The buffer with which a writer begins. Weir 0.2 saved the documents whose retraction it had not sent, as
+/// `first-halves`. Those of the subtask's keys become deletes. A second half that was in flight comes first,
+/// and takes the place of its delete. A job with another `index` deletes nothing in the former.
+pub fn unsent_deletes(context: &SinkContext, settings: &SinkSettings) -> Result<Buffer> {
     let tables = context.restored.iter().flat_map(|state| &state.tables);
     let mut buffer = Buffer::default();
     for rows in tables.filter(|table| table.name == "first-halves").flat_map(|table| &table.batches) {
