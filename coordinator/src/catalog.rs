@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_schema::Schema;
+use weir_connector_api::Registry;
+use weir_connector_api::call::{CalleeFactory, Completion};
 use weir_core::error::report;
 use weir_core::{OrderItem, Settings, TypedAggregate, TypedExpression, TypedItem, Value};
 use weir_expr::Functions;
@@ -14,8 +16,6 @@ use weir_graph::call::{CalleeDescription, provider_of};
 use weir_graph::catalog::Role;
 use weir_graph::lookup::LookupDescription;
 use weir_graph::{Catalog, SinkDescription, SourceDescription};
-use weir_operator_api::Registry;
-use weir_operator_api::call::{CalleeFactory, Completion};
 
 const NO_USERS_CODE: &str = "this function must be loaded to learn its types, and coordinators and gateways \
                              run no code of users: submit the job with `weir sql` or `weir run`, on a \
@@ -120,18 +120,18 @@ impl Catalog for ConnectorCatalog {
     }
 
     fn source(&self, kind: &str, settings: &Settings<'_>) -> Option<SourceDescription> {
-        let properties = self.registry.source(kind)?.describe(settings)?;
+        let properties = self.registry.source(kind)?.configure(settings)?.describe();
         Some(SourceDescription {
             schema: properties.schema,
             is_bounded: properties.is_bounded,
             can_project: properties.can_project,
             parallelism_max: properties.parallelism_max,
+            takes_store_keys: properties.takes_store_keys,
         })
     }
 
     fn takes_store_keys(&self, kind: &str, settings: &Settings<'_>) -> bool {
-        self.registry.source(kind).is_some_and(|source| source.takes_store_keys(settings))
-            || self.registry.lookups().0.get(kind).is_some_and(|table| table.takes_store_keys(settings))
+        self.registry.lookups().0.get(kind).is_some_and(|table| table.takes_store_keys(settings))
             || self.registry.callees().0.get(kind).is_some_and(|callee| callee.takes_store_keys(settings))
     }
 
@@ -174,13 +174,13 @@ impl Catalog for ConnectorCatalog {
     }
 
     fn sink(&self, kind: &str, settings: &Settings<'_>, input: &Schema) -> Option<SinkDescription> {
-        let properties = self.registry.sink(kind)?.describe(settings, input)?;
+        let properties = self.registry.sink(kind)?.configure(settings)?.describe(settings, input)?;
         Some(SinkDescription {
             parallelism_max: properties.parallelism_max,
             takes: properties.takes,
             takes_store_keys: properties.takes_store_keys,
             partition_by: properties.partition_by,
-            refuses_deletions: self.registry.sink(kind)?.refuses_deletions(settings),
+            refuses_deletions: properties.refuses_deletions,
         })
     }
 }

@@ -112,8 +112,8 @@ mod tests {
 
     use bytes::Bytes;
 
+    use weir_connector_api::SystemClock;
     use weir_core::{CheckpointId, Incarnation, JobId};
-    use weir_operator_api::SystemClock;
     use weir_raft::{LogFiles, Node, NodeOptions, first_snapshot};
 
     use super::*;

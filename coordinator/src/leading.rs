@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use weir_connector_api::Registry;
 use weir_core::Clock;
 use weir_core::planted::{self, planted};
-use weir_operator_api::Registry;
 use weir_proto::v1::access_service_server::AccessServiceServer;
 use weir_proto::v1::inspect_service_server::InspectServiceServer;
 use weir_proto::v1::job_service_server::JobServiceServer;

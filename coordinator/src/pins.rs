@@ -9,8 +9,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use weir_checkpoint::Manifest;
+use weir_connector_api::Registry;
 use weir_core::{Backoff, Clock, OperatorUid, WorkerId};
-use weir_operator_api::Registry;
 use weir_proto::{convert, v1};
 
 use crate::checkpoint::complete::{cut_of, wire_output};
@@ -186,7 +186,7 @@ pub(crate) fn pinned_sinks(
     let operators = plan.vertices.iter().enumerate();
     let operators =
         operators.flat_map(|(vertex, chain)| chain.operators.iter().map(move |sink| (vertex, sink)));
-    let leaves = |kind: &str| registry.sink(kind).is_some_and(|sink| sink.has_hidden_output());
+    let leaves = |kind: &str| registry.commit_rules(kind).has_hidden_output;
     let pinned = operators.filter(|(_, sink)| leaves(&sink.kind)).map(|(vertex, sink)| {
         let output = held(manifest, &OperatorUid(sink.uid.clone()));
         let first = output.committables.iter().chain(&output.memories).next();
@@ -213,7 +213,7 @@ pub(crate) fn pinned_sinks(
 mod tests {
     use futures::StreamExt;
     use tokio::time::timeout;
-    use weir_operator_api::SystemClock;
+    use weir_connector_api::SystemClock;
     use weir_proto::v1::coordinator_message::Message;
 
     use super::*;

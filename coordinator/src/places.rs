@@ -5,6 +5,8 @@ pub(crate) mod listing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weir_connector_api::Registry;
+use weir_connector_api::places::{DataSet, Places};
 use weir_core::residency::{self, Destination, Residency};
 use weir_core::{OperatorUid, OutputTag, Problem, Settings, Value};
 use weir_graph::call::{Call, aggregate, provider_of};
@@ -12,8 +14,6 @@ use weir_graph::lookup::Lookup;
 use weir_graph::plan::{PlannedRole, Target};
 use weir_graph::python_process::PythonProcess;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::Registry;
-use weir_operator_api::places::{DataSet, Places};
 use weir_proto::v1;
 
 use crate::error::CoordinatorError;

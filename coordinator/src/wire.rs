@@ -1,10 +1,10 @@
 //! What the coordinator needs of the conversions in `weir-proto`, in the shapes it uses.
 
+use weir_connector_api::Split;
 use weir_core::{Problem, Value};
 use weir_graph::call::FUNCTION;
 use weir_graph::python_process::PYTHON_PROCESS;
 use weir_graph::{JobPlan, SubmittedJob};
-use weir_operator_api::Split;
 use weir_proto::{convert, v1};
 
 /// Reads a submitted job.

@@ -1,4 +1,4 @@
-"""Applies an aggregate to a batch of groups. `AggregateCallee` in `crates/operator-api` describes the columns."""
+"""Applies an aggregate to a batch of groups. `AggregateCallee` in `crates/connector-api` describes the columns."""
 
 from __future__ import annotations
 

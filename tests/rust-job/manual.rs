@@ -1,23 +1,22 @@
 //! What `docs/jobs/rust.md` teaches beyond the example: connectors, scalar functions and the client. It is
 //! only compiled, and names everything through `weir`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-use async_trait::async_trait;
 use weir::api::connector::{SinkProperties, SourceProperties};
-use weir::api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
-use weir::api::places::Places;
 use weir::api::rehearsal::{Reading, RehearsalInput, Scratch, ScratchContext};
 use weir::api::{
     BackgroundDelivery, BadRecord, CommitContext, Committable, CommittedCut, PreparedOutput, ReaderContext,
-    Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter, SourceEvent, SourceFactory,
-    SourceReader, Split, SplitPosition,
+    Result, Sink, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter, Source, SourceEvent,
+    SourceFactory, SourceReader, Split, SplitPosition,
 };
+
+use async_trait::async_trait;
+use weir::api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir::api::places::Places;
 use weir::arrow::array::{AsArray, RecordBatch};
 use weir::arrow::datatypes::{Int32Type, Int64Type, Schema, SchemaRef};
 use weir::client::jobs::{rescale, stop};
-use weir::core::{Batch, OperatorUid, Settings, Value};
+use weir::core::{Batch, Settings};
 use weir::spec::{Connector, Kind, Scan, SqlTable, TableRules, Takes, setting};
 use weir::{Engine, Function, NullHandling};
 
@@ -48,23 +47,34 @@ impl TableRules for Echo {
     }
 }
 
-#[async_trait]
 impl SourceFactory for Echo {
     fn kind(&self) -> &'static str {
         SOURCE.name
     }
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        let row_count: usize = SOURCE.on(settings).value("row_count");
-        let schema = Arc::new(Schema::empty());
-        Some(SourceProperties { schema, is_bounded: true, can_project: false, parallelism_max: Some(1) })
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(EchoSource { row_count: SOURCE.on(settings).value("row_count") }))
+    }
+}
+
+struct EchoSource {
+    row_count: usize,
+}
+
+#[async_trait]
+impl Source for EchoSource {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties {
+            parallelism_max: Some(1),
+            ..SourceProperties::new(Arc::new(Schema::empty()), true)
+        }
     }
 
-    async fn enumerate(&self, _: &OperatorUid, _: &BTreeMap<String, Value>, _: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {
         Ok(Vec::new())
     }
 
-    async fn reader(&self, _context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, _context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(Echo))
     }
 }
@@ -80,21 +90,27 @@ impl SourceReader for Echo {
     }
 }
 
-#[async_trait]
 impl SinkFactory for Echo {
     fn kind(&self) -> &'static str {
         "echo_sink"
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(Echo))
+    }
+}
+
+#[async_trait]
+impl Sink for Echo {
     fn describe(&self, _settings: &Settings<'_>, _input: &Schema) -> Option<SinkProperties> {
         Some(SinkProperties::default())
     }
 
-    async fn writer(&self, _context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, _context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(Echo))
     }
 
-    async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Ok(Box::new(Echo))
     }
 }

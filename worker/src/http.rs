@@ -197,7 +197,7 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
             // Milliseconds, as in Flink.
             metrics::gauge!(name, &labels).set(watermark_us as f64 / 1000.0);
         }
-        for gauge in operator.gauges.iter().filter(|of| of.name != weir_operator_api::metrics::WARNING) {
+        for gauge in operator.gauges.iter().filter(|of| of.name != weir_connector_api::metrics::WARNING) {
             let own = gauge.labels.iter().map(|(name, value)| Label::new(name.clone(), value.clone()));
             let labels: Vec<Label> = labels.iter().map(Label::from).chain(own).collect();
             let name = format!("{}{}", metric::OPERATOR_PREFIX, gauge.name);

@@ -19,16 +19,15 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::json_rows::write_quoted;
+use weir_connector_api::places::Places;
+use weir_connector_api::text::{TextColumn, TimeStyle, can_write, list_range, text_columns};
+use weir_connector_api::{
+    BadRecord, OperatorError, PreparedOutput, Result, Sink, SinkContext, SinkCut, SinkFactory, SinkWriter,
+};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, FencingToken, Settings, SinkInput};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::json_rows::write_quoted;
-use weir_operator_api::places::Places;
-use weir_operator_api::text::{TextColumn, TimeStyle, can_write, list_range, text_columns};
-use weir_operator_api::{
-    BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PreparedOutput, Result,
-    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
-};
 use weir_proto::v1::result_service_server::{ResultService, ResultServiceServer};
 use weir_proto::{NESTED_AS_JSON, v1};
 
@@ -75,16 +74,22 @@ impl ResultSink {
     }
 }
 
-#[async_trait]
 impl SinkFactory for ResultSink {
     fn kind(&self) -> &'static str {
         weir_proto::RESULT_SINK
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(self.clone()))
+    }
+
     fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
         Some(Places::default())
     }
+}
 
+#[async_trait]
+impl Sink for ResultSink {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         for field in input.fields().iter().filter(|field| !can_write(field.data_type())) {
             let (name, data_type) = (field.name(), field.data_type());
@@ -95,14 +100,10 @@ impl SinkFactory for ResultSink {
         Some(SinkProperties { parallelism_max, takes, ..SinkProperties::default() })
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let mut writer = self.open((context.job.to_string(), context.uid.0), context.token, context.clock);
         writer.nests_as_json = Settings::new("", &context.settings).boolean(NESTED_AS_JSON).unwrap_or(false);
         Ok(Box::new(writer))
-    }
-
-    async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(SentAtOnce))
     }
 }
 
@@ -273,16 +274,6 @@ pub(crate) fn value(column: &TextColumn, row: usize) -> v1::ResultValue {
     let mut text = Vec::new();
     column.write(row, TimeStyle::Rfc3339, &mut text);
     v1::ResultValue { text: String::from_utf8_lossy(&text).into_owned(), is_null: false }
-}
-
-/// Nothing is left to publish.
-pub(crate) struct SentAtOnce;
-
-#[async_trait]
-impl SinkCommitter for SentAtOnce {
-    async fn publish(&mut self, _cut: &CommittedCut, _committables: Vec<Committable>) -> Result<()> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use weir_checkpoint::store::local_directory;
 use weir_checkpoint::{CheckpointError, CheckpointStore, OpenStore, StoreOptions};
+use weir_connector_api::job_files;
 use weir_core::random::{Random, SplitMix64};
 use weir_core::{Clock, FencingToken, Incarnation, JobId};
 use weir_graph::config::CheckpointOptions;
-use weir_operator_api::job_files;
 
 /// Opens stores; cheap to clone.
 #[derive(Clone)]

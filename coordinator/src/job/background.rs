@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use weir_checkpoint::{CheckpointError, ObjectRef};
+use weir_connector_api::Split;
 use weir_core::{CheckpointId, Clock, FencingToken, OperatorUid, Problem, WorkerId};
-use weir_operator_api::Split;
 use weir_proto::v1;
 
 use super::discovery::Discovered;

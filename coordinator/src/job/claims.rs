@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use weir_connector_api::Registry;
+use weir_connector_api::connector::OutputLocation;
 use weir_core::{JobId, OperatorUid, Problem};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
-use weir_operator_api::Registry;
-use weir_operator_api::connector::OutputLocation;
 
 use super::mqtt_sessions;
 
@@ -75,8 +75,7 @@ impl OutputClaims {
     pub(crate) fn of(plan: &JobPlan, registry: &Registry) -> OutputClaims {
         let operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
         let sinks = operators.clone().filter(|operator| operator.role == PlannedRole::Sink);
-        let place =
-            |kind: &str, settings| registry.sink(kind).and_then(|sink| sink.output_location(settings));
+        let place = |kind: &str, settings| registry.configured_sink(kind, settings).ok()?.output_location();
         let claims = sinks.filter_map(|sink| Some((sink.uid.clone(), place(&sink.kind, &sink.settings)?)));
         let sessions = operators
             .filter_map(|source| Some((source.uid.clone(), mqtt_sessions::claim(source, registry)?)));

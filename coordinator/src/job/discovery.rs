@@ -1,7 +1,7 @@
 //! Splits that are found while a job runs (files in a watched directory, new partitions of a topic).
 //!
 //! ```text
-//! interval -> SourceFactory::discover(known) -> numbered and assigned -> AddSplits to their tasks
+//! interval -> Source::discover(known) --------> numbered and assigned -> AddSplits to their tasks
 //!       ^                                                                   |
 //!       +-- sent again until a checkpoint contains them <-------------------+
 //! ```
@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use weir_checkpoint::Manifest;
+use weir_connector_api::OperatorError;
 use weir_core::error::report;
 use weir_core::{ErrorDomain, FencingToken, OperatorUid, RetryHint, Value};
 use weir_graph::JobPlan;
 use weir_graph::plan::{PlannedOperator, PlannedRole};
 use weir_graph::rebuild::is_paused;
-use weir_operator_api::OperatorError;
 use weir_proto::v1;
 
 use super::attempt::Attempt;
@@ -107,9 +107,9 @@ impl Discovery {
         for vertex in &plan.vertices {
             if let Some(source) = vertex.operators.first().filter(|source| !is_paused(source))
                 && let Some(splits) = self.splits.get_mut(&source.uid)
-                && let Some(factory) = self.listing.registry.source(&source.kind)
+                && let Ok(source) = self.listing.registry.configured_source(&source.kind, &source.settings)
             {
-                splits.redivide(|open| factory.redivide(open, vertex.parallelism));
+                splits.redivide(|open| source.redivide(open, vertex.parallelism));
             }
         }
     }
@@ -217,8 +217,8 @@ impl Discovery {
 
     /// `None` unless the source can get new splits.
     fn interval(&self, source: &PlannedOperator) -> Option<Duration> {
-        let factory = self.listing.registry.source(&source.kind).filter(|_| !is_paused(source))?;
-        factory.discovery_interval(&source.uid, &source.settings)
+        let properties = self.listing.registry.describe_source(&source.kind, &source.settings)?;
+        properties.discovery_interval.filter(|_| !is_paused(source))
     }
 
     /// Discovers new splits of one source after its interval.
@@ -243,18 +243,16 @@ impl Discovery {
         pause: Duration,
         timeout: Duration,
     ) -> impl Future<Output = Discovered> + use<> {
-        let factory = self.listing.registry.source(&source.kind).cloned();
+        let configured = self.listing.registry.configured_source(&source.kind, &source.settings);
         let known = self.splits.get(&source.uid).map(|splits| splits.descriptions()).unwrap_or_default();
-        let (uid, settings) = (source.uid.clone(), source.settings.clone());
         let clock = self.listing.clock.clone();
         async move {
-            let Some(factory) = factory else { return Ok(Vec::new()) };
             if !pause.is_zero() {
                 clock.sleep(pause).await;
             }
             tokio::select! {
                 biased;
-                found = factory.discover(&uid, &settings, known) => Ok(found?),
+                found = configured?.discover(known) => Ok(found?),
                 () = clock.sleep(timeout) => {
                     let reason = format!("it took longer than {}", seconds(timeout));
                     Err(NotDiscovered { reason, may_heal: true })

@@ -5,8 +5,8 @@
 //! for none. Earlier releases refuse a manifest with a new field, while tasks drop unknown counters.
 
 use weir_checkpoint::Manifest;
+use weir_connector_api::promotion::LastOutput;
 use weir_core::{CheckpointId, OperatorUid};
-use weir_operator_api::promotion::LastOutput;
 
 use super::counters::RECORDS_IN;
 

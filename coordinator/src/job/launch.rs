@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 use weir_checkpoint::{Incarnation, Manifest};
+use weir_connector_api::promotion::SITE_FENCED;
 use weir_core::error::report;
 use weir_core::planted::{self, planted};
 use weir_core::{ErrorDomain, JobId, WorkerId};
-use weir_operator_api::promotion::SITE_FENCED;
 use weir_proto::convert::token_to_proto;
 use weir_proto::v1;
 

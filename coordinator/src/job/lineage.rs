@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
+use weir_connector_api::places::DataSet;
 use weir_core::JobId;
 use weir_core::error::report;
 use weir_graph::JobPlan;
-use weir_operator_api::places::DataSet;
 use weir_proto::v1;
 
 use super::master::CoordinatorContext;

@@ -31,11 +31,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use weir_connector_api::Registry;
 use weir_core::planted::{self, planted};
 use weir_core::{
     AttemptNumber, CheckpointId, Clock, ErrorDomain, FencingToken, JobId, OperatorUid, WorkerId,
 };
-use weir_operator_api::Registry;
 use weir_proto::net::Network;
 use weir_proto::v1;
 

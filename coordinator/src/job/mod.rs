@@ -37,6 +37,7 @@ mod restore;
 mod retention;
 mod rules;
 mod scaling;
+mod sink_delivery;
 mod slots;
 mod spans;
 pub(crate) mod submit;

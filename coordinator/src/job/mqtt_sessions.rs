@@ -1,11 +1,11 @@
 //! What the persistent session of an `mqtt_source` asks of its job (pure): checkpoints, which acknowledge its
 //! messages, and a client id that no other source has.
 
+use weir_connector_api::Registry;
+use weir_connector_api::connector::OutputLocation;
 use weir_core::{Problem, Settings};
 use weir_graph::rebuild::is_paused;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::Registry;
-use weir_operator_api::connector::OutputLocation;
 
 /// How the address of a session begins.
 pub(super) const SCHEME: &str = "mqtt://";

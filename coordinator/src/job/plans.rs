@@ -15,15 +15,17 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 use weir_checkpoint::Manifest;
+use weir_connector_api::connector::CommitRules;
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::{Registry, Split};
 use weir_core::planted::{self, planted};
-use weir_core::{OperatorUid, Problem, Settings, Value};
+use weir_core::{OperatorUid, Problem, Value};
 use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL, RUNNING_TIME_STEPS};
 use weir_graph::plan::{PlannedOperator, PlannedRole};
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::{Registry, SinkFactory, Split};
 use weir_proto::{convert, v1};
 
 use super::orders::CheckpointRequest;
+use super::sink_delivery::SinkDelivery;
 use super::state::TaskKey;
 use super::submit::PreparedJob;
 use crate::checkpoint::failure::task_name;
@@ -41,6 +43,8 @@ pub(super) struct Plans {
     next: Option<Box<PreparedJob>>,
     /// The target job, while an interim plan is in force.
     target: Option<Box<PreparedJob>>,
+    /// The sinks of the plan in force, about which each checkpoint asks.
+    sinks: Vec<SinkDelivery>,
     registry: Registry,
 }
 
@@ -54,7 +58,8 @@ impl Deref for Plans {
 
 impl Plans {
     pub(super) fn new(current: PreparedJob, registry: Registry) -> Self {
-        Plans { current, next: None, target: None, registry }
+        let sinks = SinkDelivery::all(&current.plan, &registry);
+        Plans { current, next: None, target: None, sinks, registry }
     }
 
     /// Remembers the splits of sources that start without state. They outlast changes of the plan.
@@ -79,6 +84,7 @@ impl Plans {
         let graph = self.next.as_ref().map(|job| job.graph_bytes());
         if let Some(job) = self.next.take().or(self.target.take()) {
             self.current = PreparedJob { splits: std::mem::take(&mut self.current.splits), ..*job };
+            self.sinks = SinkDelivery::all(&self.current.plan, &self.registry);
         }
         graph
     }
@@ -127,6 +133,7 @@ impl Plans {
     pub(super) fn begin_interim(&mut self, mut job: PreparedJob) {
         job.splits.clone_from(&self.splits);
         self.target = Some(Box::new(std::mem::replace(&mut self.current, job)));
+        self.sinks = SinkDelivery::all(&self.current.plan, &self.registry);
     }
 
     pub(super) fn is_interim(&self) -> bool {
@@ -153,7 +160,8 @@ impl Plans {
             });
             let mut division = Division::new(&saved, parallelism, manifest.key_group_count);
             division.has_same_settings = then.is_some() && then == now;
-            let shares = self.registry.sink(&sink.kind)?.divide_state(&division)?;
+            let shares =
+                self.registry.configured_sink(&sink.kind, &sink.settings).ok()?.divide_state(&division)?;
             (shares.len() == parallelism as usize).then(|| (sink.uid.clone(), shares))
         };
         let mut divided = BTreeMap::new();
@@ -166,12 +174,16 @@ impl Plans {
 
     /// The sinks that publish through sink slots, and how many each has.
     pub(super) fn sinks_with_slots(&self) -> impl Iterator<Item = (OperatorUid, u32)> + '_ {
-        let slots = |sink: &PlannedOperator| self.registry.sink(&sink.kind)?.slots(&sink.settings);
-        self.operators(PlannedRole::Sink).filter_map(move |sink| Some((sink.uid.clone(), slots(sink)?)))
+        self.sinks.iter().filter_map(|sink| Some((sink.uid.clone(), sink.slots?)))
     }
 
     pub(super) fn sinks_writing_ahead(&self) -> impl Iterator<Item = OperatorUid> {
-        self.sinks_where(|factory, sink| factory.is_some_and(|factory| factory.writes_ahead(&sink.settings)))
+        self.sinks.iter().filter(|sink| sink.writes_ahead).map(|sink| sink.uid.clone())
+    }
+
+    /// The sinks whose output does not wait for checkpoints.
+    pub(super) fn sinks_writing_at_once(&self) -> impl Iterator<Item = OperatorUid> {
+        self.sinks.iter().filter(|sink| !sink.waits_for_checkpoints()).map(|sink| sink.uid.clone())
     }
 
     /// The sinks that publish in step, each with the first sink of its kind.
@@ -179,7 +191,7 @@ impl Plans {
         let mut first_by_kind = BTreeMap::new();
         let mut queues = BTreeMap::new();
         for sink in self.operators(PlannedRole::Sink) {
-            if self.registry.sink(&sink.kind).is_some_and(|factory| factory.publishes_in_step()) {
+            if self.registry.commit_rules(&sink.kind).publishes_in_step {
                 let first = *first_by_kind.entry(&sink.kind).or_insert(&sink.uid);
                 queues.insert(sink.uid.clone(), first.clone());
             }
@@ -198,31 +210,26 @@ impl Plans {
     pub(super) fn joint_operators(&self) -> BTreeSet<OperatorUid> {
         let mut readers: BTreeMap<_, Vec<OperatorUid>> = BTreeMap::new();
         for source in self.operators(PlannedRole::Source) {
-            let settings = Settings::new(source.uid.as_str(), &source.settings);
-            if let Some(log) = self.registry.source(&source.kind).and_then(|kind| kind.shared_log(&settings))
-            {
+            let properties = self.registry.describe_source(&source.kind, &source.settings);
+            if let Some(log) = properties.and_then(|source| source.shared_log) {
                 readers.entry((&source.kind, log)).or_default().push(source.uid.clone());
             }
         }
-        let sinks =
-            self.sinks_where(|factory, _| !factory.is_some_and(|factory| factory.restarts_by_subtask()));
+        let sinks = self.sinks_where(|rules| !rules.restarts_by_subtask);
         readers.into_values().filter(|sources| sources.len() > 1).flatten().chain(sinks).collect()
     }
 
     /// The sinks for which a rescale is a risk, and which.
     pub(super) fn rescale_risks(&self) -> Vec<(OperatorUid, &'static str)> {
-        let risk = |sink: &PlannedOperator| self.registry.sink(&sink.kind)?.rescale_risk(&sink.settings);
-        self.operators(PlannedRole::Sink).filter_map(|sink| Some((sink.uid.clone(), risk(sink)?))).collect()
+        self.sinks.iter().filter_map(|sink| Some((sink.uid.clone(), sink.rescale_risk?))).collect()
     }
 
     /// The sinks whose connector meets a condition, in the order of the plan.
     pub(super) fn sinks_where(
         &self,
-        condition: impl Fn(Option<&dyn SinkFactory>, &PlannedOperator) -> bool,
+        condition: impl Fn(CommitRules) -> bool,
     ) -> impl Iterator<Item = OperatorUid> {
-        let factory = |sink: &PlannedOperator| self.registry.sink(&sink.kind).map(AsRef::as_ref);
-        let sinks = self.operators(PlannedRole::Sink).filter(move |sink| condition(factory(sink), sink));
-        sinks.map(|sink| sink.uid.clone())
+        self.sinks.iter().filter(move |sink| condition(sink.rules)).map(|sink| sink.uid.clone())
     }
 
     pub(super) fn name_of(&self, task: TaskKey) -> String {

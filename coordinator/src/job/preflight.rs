@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use weir_checkpoint::CheckpointStore;
 use weir_checkpoint::store::local_directory;
+use weir_connector_api::{OperatorError, Registry};
 use weir_core::error::report;
 use weir_core::{Clock, Problem};
 use weir_graph::call::{Call, aggregate, provider_of};
@@ -15,8 +16,8 @@ use weir_graph::lookup::Lookup;
 use weir_graph::plan::PlannedRole;
 use weir_graph::python_process::PythonProcess;
 use weir_graph::{JobPlan, PlannedOperator, unproved_key};
-use weir_operator_api::{OperatorError, Registry};
 
+use super::sink_delivery::SinkDelivery;
 use crate::config::seconds;
 use crate::splits::enumerate::SplitListing;
 
@@ -66,13 +67,13 @@ async fn ask(
     {
         return factory.preflight(&call.function).await;
     }
-    if let Some(factory) = registry.source(&operator.kind).filter(|_| operator.role == PlannedRole::Source) {
-        return Ok(factory.input_warnings(&operator.settings).await);
-    }
-    let sink = registry.sink(&operator.kind).filter(|_| operator.role == PlannedRole::Sink);
-    let Some(factory) = sink else { return Ok(Vec::new()) };
-    let mut risks = factory.preflight_with_input(&operator.settings, &operator.output).await?;
-    if plan.options.checkpoints.interval.is_none() && factory.writes_ahead(&operator.settings) {
+    let PlannedOperator { kind, settings, .. } = operator;
+    let mut risks = match operator.role {
+        PlannedRole::Source => return Ok(registry.configured_source(kind, settings)?.input_warnings().await),
+        PlannedRole::Sink => registry.configured_sink(kind, settings)?.preflight(&operator.output).await?,
+        PlannedRole::Operator => return Ok(Vec::new()),
+    };
+    if plan.options.checkpoints.interval.is_none() && SinkDelivery::of(operator, registry).writes_ahead {
         risks.push(NO_CHECKPOINTS.to_owned());
     }
     Ok(risks)

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{Manifest, SubtaskState};
+use weir_connector_api::target::TARGET_TABLE;
 use weir_core::{OperatorUid, WorkerId};
-use weir_operator_api::target::TARGET_TABLE;
 use weir_proto::v1;
 
 use super::checkpointing::CheckpointPhase;
@@ -208,7 +208,7 @@ impl Publishing {
 
 /// The sinks that check a restored cut, and have had rows before it.
 fn checking_sinks(manifest: &Manifest, job: &Plans) -> Vec<OperatorUid> {
-    let sinks = job.sinks_where(|factory, _| factory.is_some_and(|of| of.checks_restored_cut()));
+    let sinks = job.sinks_where(|rules| rules.checks_restored_cut);
     let had_rows = |of: &SubtaskState| of.counters.get(RECORDS_IN).is_some_and(|rows| *rows > 0);
     sinks.filter(|sink| saved(manifest, sink).iter().any(had_rows)).collect()
 }

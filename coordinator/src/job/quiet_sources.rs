@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weir_connector_api::Registry;
 use weir_core::{OperatorUid, Problem, Settings, SubtaskIndex, metric};
 use weir_graph::JobPlan;
 use weir_graph::descriptor::ADVANCE_WHEN_IDLE;
 use weir_graph::plan::{PlannedRole, Vertex};
-use weir_operator_api::Registry;
 use weir_proto::v1;
 
 /// A source with so long an interval has discovery switched off.
@@ -98,10 +98,9 @@ fn why_unconfirmed(vertex: &Vertex, registry: &Registry) -> Option<String> {
                       was read: put it right after the source, at the same parallelism";
         return Some(reason.to_owned());
     }
-    let settings = Settings::new(source.uid.as_str(), &source.settings);
-    let factory = registry.source(&source.kind)?;
+    let properties = registry.describe_source(&source.kind, &source.settings)?;
     // The end of a bounded source closes all windows anyway.
-    let is_fit = factory.confirms_caught_up(&settings) || factory.describe(&settings)?.is_bounded;
+    let is_fit = properties.confirms_caught_up || properties.is_bounded;
     (!is_fit).then(|| {
         format!(
             "a source of kind '{}' cannot confirm that it has read everything, so an outage would look like \

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weir_core::{OperatorUid, Settings, VertexId};
+use weir_connector_api::Registry;
+use weir_core::{OperatorUid, VertexId};
 use weir_graph::plan::PlannedRole;
 use weir_graph::rules::rule_sources;
 use weir_graph::{JobPlan, OutputTag, Target};
-use weir_operator_api::Registry;
 use weir_proto::v1::OperatorMetrics;
 
 use super::counters;
@@ -74,11 +74,11 @@ impl RejectionWatch {
             for (index, operator) in vertex.operators.iter().enumerate() {
                 let mut own = upstream.remove(&(vertex.id, index)).unwrap_or_default();
                 let mut is_watched = operator.role != PlannedRole::Operator || operator.kind == WATERMARK;
-                let source = registry.source(&operator.kind).filter(|_| operator.role == PlannedRole::Source);
-                if let Some(source) = source {
-                    let settings = Settings::new(operator.uid.as_str(), &operator.settings);
-                    own.is_unbounded = source.describe(&settings).is_some_and(|source| !source.is_bounded);
-                    is_watched = !source.ignores_parse_errors(&settings);
+                if operator.role == PlannedRole::Source
+                    && let Some(source) = registry.describe_source(&operator.kind, &operator.settings)
+                {
+                    own.is_unbounded = !source.is_bounded;
+                    is_watched = !source.ignores_parse_errors;
                 }
                 for route in &operator.routes {
                     let target = match route.target {

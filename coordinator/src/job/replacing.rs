@@ -1,12 +1,12 @@
 //! What a sink that replaces rows needs of its job: all of its input, and to know what it would replace
 //! before the sources choose what they read.
 
+use weir_connector_api::Registry;
+use weir_core::Problem;
 use weir_core::error::report;
-use weir_core::{Problem, Settings};
 use weir_graph::config::BUDGET_KEYS;
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::Registry;
 use weir_proto::{convert, v1};
 
 use super::submit::PreparedJob;
@@ -15,8 +15,11 @@ use crate::splits::enumerate::SplitListing;
 
 /// The sink that does, if the job has one.
 pub(crate) fn replacing_sink<'p>(plan: &'p JobPlan, registry: &Registry) -> Option<&'p PlannedOperator> {
-    plan.operators_in(PlannedRole::Sink)
-        .find(|sink| registry.sink(&sink.kind).is_some_and(|kind| kind.needs_whole_input(&sink.settings)))
+    plan.operators_in(PlannedRole::Sink).find(|sink| needs_whole_input(sink, registry))
+}
+
+fn needs_whole_input(sink: &PlannedOperator, registry: &Registry) -> bool {
+    registry.describe_sink(&sink.kind, &sink.settings, &sink.output).is_some_and(|of| of.needs_whole_input)
 }
 
 fn problem(operator: &PlannedOperator, reason: String) -> Problem {
@@ -27,11 +30,7 @@ fn problem(operator: &PlannedOperator, reason: String) -> Problem {
 pub(super) fn endless_sources(plan: &JobPlan, registry: &Registry) -> Vec<Problem> {
     let Some(sink) = replacing_sink(plan, registry) else { return Vec::new() };
     let is_endless = |source: &&PlannedOperator| {
-        let settings = Settings::new(source.uid.as_str(), &source.settings);
-        registry
-            .source(&source.kind)
-            .and_then(|kind| kind.describe(&settings))
-            .is_some_and(|of| !of.is_bounded)
+        registry.describe_source(&source.kind, &source.settings).is_some_and(|of| !of.is_bounded)
     };
     let reason = format!("it never ends, and '{}' replaces rows when the job ends: give it an end", sink.uid);
     let sources = plan.operators_in(PlannedRole::Source).filter(is_endless);
@@ -52,10 +51,8 @@ pub(super) fn check_stop(plan: &JobPlan, registry: &Registry) -> Result<(), Stri
 /// The sink that replaces files, if the job has one. Its job takes no checkpoints: one would publish the
 /// subtasks that have ended, and so remove files that the job may still read, before it has succeeded.
 fn file_replacing_sink<'p>(plan: &'p JobPlan, registry: &Registry) -> Option<&'p PlannedOperator> {
-    plan.operators_in(PlannedRole::Sink).find(|sink| {
-        let kind = registry.sink(&sink.kind);
-        kind.is_some_and(|kind| kind.has_hidden_output() && kind.needs_whole_input(&sink.settings))
-    })
+    plan.operators_in(PlannedRole::Sink)
+        .find(|sink| registry.commit_rules(&sink.kind).has_hidden_output && needs_whole_input(sink, registry))
 }
 
 /// **Errors**: why the job takes no checkpoint or savepoint.
@@ -103,10 +100,13 @@ pub(crate) async fn with_settings_at_submission(
         config.insert("execution.checkpointing.interval".to_owned(), "0 s".to_owned());
     }
     for sink in job.plan.operators_in(PlannedRole::Sink) {
-        let Some(factory) = listing.registry.sink(&sink.kind) else { continue };
+        let asked = async {
+            let configured = listing.registry.configured_sink(&sink.kind, &sink.settings)?;
+            configured.settings_at_submission(&sink.settings).await
+        };
         let added = tokio::select! {
             biased;
-            added = factory.settings_at_submission(&sink.settings) => {
+            added = asked => {
                 added.map_err(|error| format!("{} [{}]", report(&error), error.code))
             }
             () = listing.clock.sleep(listing.timeout) => {

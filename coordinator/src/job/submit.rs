@@ -23,12 +23,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use weir_checkpoint::{CheckpointError, CheckpointStore, Manifest, layout, read_manifest};
+use weir_connector_api::{Split, job_files};
 use weir_core::error::report;
 use weir_core::{OperatorUid, Problem};
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_graph::state_change::StateBounds;
 use weir_graph::{JobOptions, JobPlan, SubmittedJob};
-use weir_operator_api::{Split, job_files};
 use weir_proto::{convert, v1};
 
 pub(crate) use self::migrate::{has_old_steps, in_form_of};

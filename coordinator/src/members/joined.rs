@@ -90,8 +90,8 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use weir_connector_api::SystemClock;
     use weir_core::Clock;
-    use weir_operator_api::SystemClock;
     use weir_raft::{LogFiles, Node, NodeOptions, first_snapshot};
 
     use super::*;

@@ -147,7 +147,7 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use weir_operator_api::SystemClock;
+    use weir_connector_api::SystemClock;
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use arrow_schema::DataType;
+use weir_connector_api::Registry;
 use weir_core::widening::fits;
 use weir_core::{Value, data_type};
 use weir_graph::PlannedOperator;
-use weir_operator_api::Registry;
 
 /// The settings of a schema registry that only say how it is reached.
 const REGISTRY_ACCESS: [&str; 6] = ["url", "user", "password", "token", "ca", "certificate"];
@@ -63,7 +63,8 @@ pub(super) fn type_change(
     registry: &Registry,
 ) -> Option<KeyChange> {
     let key_of = |sink: &PlannedOperator| {
-        Some(registry.sink(&sink.kind)?.keyed_target(&sink.settings, &sink.output)?.key)
+        let configured = registry.configured_sink(&sink.kind, &sink.settings).ok()?;
+        Some(configured.keyed_target(&sink.settings, &sink.output)?.key)
     };
     let key = key_of(new)?;
     let spelling = spelling(&new.kind, &new.settings);

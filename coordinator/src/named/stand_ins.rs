@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 use arrow_schema::{DataType, FieldRef, SchemaRef};
+use weir_connector_api::Registry;
+use weir_connector_api::reconcile::{KeyedTarget, TargetReading};
 use weir_core::{Settings, Value};
 use weir_graph::config::REWIND_WATERMARK;
 use weir_graph::join::visible;
@@ -11,8 +13,6 @@ use weir_graph::plan::PlannedRole;
 use weir_graph::rebuild::{self, MUTED, RECONCILE, RESTATES, SINK_KEY, TARGET, stand_in_uid};
 use weir_graph::reconcile::{Reconcile, ReconcileStep};
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::Registry;
-use weir_operator_api::reconcile::{KeyedTarget, TargetReading};
 use weir_proto::{convert, v1};
 
 const INTERVAL: &str = "execution.checkpointing.interval";
@@ -134,8 +134,7 @@ fn corrections(
 
 /// Whether a reading gives all columns of the sink, so that rows can be compared.
 fn has_rows(reading: &TargetReading, sink: &PlannedOperator, registry: &Registry) -> bool {
-    let settings = Settings::new("", &reading.settings);
-    let described = registry.source(reading.source).and_then(|source| source.describe(&settings));
+    let described = registry.describe_source(reading.source, &reading.settings);
     let is_read = |read: &SchemaRef, field: &FieldRef| {
         read.field_with_name(field.name()).is_ok_and(|read| read.data_type() == field.data_type())
     };
@@ -149,9 +148,9 @@ fn is_exact(data_type: &DataType) -> bool {
 
 /// The target of a keyed sink, with a reading that its source accepts.
 fn target_of(sink: &PlannedOperator, plan: &JobPlan, registry: &Registry) -> Option<KeyedTarget> {
-    let factory = registry.sink(&sink.kind)?;
-    let KeyedTarget { key, reading } = factory.keyed_target(&sink.settings, &sink.output)?;
-    let refusal = factory.refuses_deletions(&Settings::new("", &sink.settings));
+    let configured = registry.configured_sink(&sink.kind, &sink.settings).ok()?;
+    let KeyedTarget { key, reading } = configured.keyed_target(&sink.settings, &sink.output)?;
+    let refusal = configured.describe(&Settings::new("", &sink.settings), &sink.output)?.refuses_deletions;
     let reading = match refusal.filter(|_| plan.options.checkpoints.interval.is_some()) {
         Some(reason) => Err(format!("it takes no deletions, since {reason}")),
         None => reading.and_then(|reading| checked(reading, sink, &key, registry)),
@@ -168,7 +167,7 @@ fn checked(
 ) -> Result<TargetReading, String> {
     let source = registry.source(reading.source).ok_or("no source can read its rows back")?;
     let settings = Settings::new("", &reading.settings);
-    let described = source.describe(&settings);
+    let described = source.configure(&settings).map(|source| source.describe());
     let problems = settings.finish();
     weir_core::settings::remove_unknown_fields(&mut reading.settings, problems)
         .map_err(|problem| format!("its rows cannot be read back ({problem})"))?;
@@ -186,8 +185,7 @@ fn checked(
 fn is_restatable(sink: &PlannedOperator, key: &[String], plan: &JobPlan, registry: &Registry) -> bool {
     let Some(steps) = plan.restating_steps(sink, key) else { return false };
     let is_endless = |source: &&PlannedOperator| {
-        let settings = Settings::new("", &source.settings);
-        let described = registry.source(&source.kind).and_then(|kind| kind.describe(&settings));
+        let described = registry.describe_source(&source.kind, &source.settings);
         described.is_some_and(|source| !source.is_bounded)
     };
     // A step whose input has ended has no state any more.

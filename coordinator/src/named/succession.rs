@@ -6,13 +6,13 @@ use std::sync::Arc;
 use prost::Message;
 use weir_checkpoint::store::check_objects;
 use weir_checkpoint::{CheckpointError, Manifest, layout, read_manifest};
+use weir_connector_api::sink::REQUESTS_TABLE;
 use weir_core::error::report;
-use weir_core::{Problem, RetryHint, Settings};
+use weir_core::{Problem, RetryHint};
 use weir_graph::config::KEEP_STEPS;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::NEW_UID;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::sink::REQUESTS_TABLE;
 use weir_proto::v1::{self, StateFate};
 
 use super::one_way::{counterpart, one_way};
@@ -141,8 +141,7 @@ pub(super) fn about(uid: &str, reason: String) -> Problem {
 /// The end of a source fires all windows, and that of the job removes its state. No rollback undoes that.
 fn ending_sources(before: &JobPlan, after: &JobPlan, context: &CoordinatorContext) -> Vec<Problem> {
     let is_bounded = |source: &PlannedOperator| {
-        let settings = Settings::new(source.uid.as_str(), &source.settings);
-        Some(context.registry.source(&source.kind)?.describe(&settings)?.is_bounded)
+        Some(context.registry.describe_source(&source.kind, &source.settings)?.is_bounded)
     };
     let ends = |new: &&PlannedOperator| {
         is_bounded(new) == Some(true) && counterpart(new, before).and_then(is_bounded) == Some(false)
@@ -223,7 +222,7 @@ fn unmarked(manifest: &Manifest, graph: &v1::JobGraph, context: &CoordinatorCont
     let is_unmarked = |old: &v1::Operator| {
         let is_same =
             graph.operators.iter().any(|new| (&new.uid, &new.settings) == (&old.uid, &old.settings));
-        context.registry.sink(&old.kind).is_some_and(|sink| !is_same || sink.markers_expire())
+        context.registry.sink(&old.kind).is_some_and(|sink| !is_same || sink.commit_rules().markers_expire)
     };
     before.operators.into_iter().filter(is_unmarked).map(|sink| sink.uid).collect()
 }

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{OperatorState, SectionRef, SubtaskState, TableScope, TableState};
+use weir_connector_api::Split;
+use weir_connector_api::division::{Share, Shares};
+use weir_connector_api::target::TARGET_TABLE;
 use weir_core::{KeyGroupRange, SplitIndex, Value};
-use weir_operator_api::Split;
-use weir_operator_api::division::{Share, Shares};
-use weir_operator_api::target::TARGET_TABLE;
 
 /// The kind and table that keep the watermark of each split. A disk format.
 const SPLIT_WATERMARKS: (&str, &str) = ("watermark", "splits");

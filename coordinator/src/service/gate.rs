@@ -237,7 +237,7 @@ mod tests {
 
     #[tokio::test]
     async fn leader_is_replaced_only_by_another_one() {
-        let clock: Arc<dyn Clock> = Arc::new(weir_operator_api::SystemClock::default());
+        let clock: Arc<dyn Clock> = Arc::new(weir_connector_api::SystemClock::default());
         let of = |leader| weir_raft::Status { leader, ..weir_raft::Status::default() };
         let (known, status) = watch::channel(of(Some(1)));
         let mut replaced = Box::pin(until_replaced(1, status, &clock));

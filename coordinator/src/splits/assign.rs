@@ -5,8 +5,8 @@
 //! close, and little state waits for the slowest. With contiguous shares the watermarks would be a whole
 //! share apart.
 
+use weir_connector_api::Split;
 use weir_core::planted::{self, planted};
-use weir_operator_api::Split;
 
 /// The splits of each of `parallelism` subtasks, each in natural order.
 pub fn deal(splits: &[Split], parallelism: u32) -> Vec<Vec<Split>> {

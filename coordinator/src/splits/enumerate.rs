@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use weir_connector_api::{Registry, Split};
 use weir_core::error::report;
 use weir_core::{Clock, OperatorUid, Problem};
 use weir_graph::JobPlan;
 use weir_graph::plan::{PlannedOperator, PlannedRole};
-use weir_operator_api::{Registry, Split};
 
 use crate::config::seconds;
 
@@ -67,9 +67,10 @@ pub(crate) async fn enumerate(
 ///
 /// **Errors**: why it is not, in a sentence.
 pub(crate) async fn check_input(source: &PlannedOperator, listing: &SplitListing) -> Result<(), String> {
-    let Some(factory) = listing.registry.source(&source.kind) else { return Ok(()) };
+    let checking =
+        async { listing.registry.configured_source(&source.kind, &source.settings)?.check_input().await };
     tokio::select! {
-        checked = factory.check_input(&source.uid, &source.settings) => {
+        checked = checking => {
             checked.map_err(|error| format!("{} [{}]", report(&error), error.code))
         }
         () = listing.clock.sleep(listing.timeout) => {
@@ -79,8 +80,8 @@ pub(crate) async fn check_input(source: &PlannedOperator, listing: &SplitListing
 }
 
 async fn list(source: &PlannedOperator, parallelism: u32, registry: &Registry) -> Result<Vec<Split>, String> {
-    let factory =
-        registry.source(&source.kind).ok_or_else(|| format!("there is no source '{}'", source.kind))?;
-    let listed = factory.enumerate(&source.uid, &source.settings, parallelism).await;
+    let listed =
+        async { registry.configured_source(&source.kind, &source.settings)?.enumerate(parallelism).await }
+            .await;
     listed.map_err(|error| format!("{} [{}]", report(&error), error.code))
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use weir_checkpoint::{CheckpointError, OperatorTaskState, SplitState, SubtaskState, TaskState};
+use weir_connector_api::Split;
 use weir_core::{OperatorUid, SubtaskIndex};
 use weir_graph::JobPlan;
-use weir_operator_api::Split;
 
 use super::source::SourceSplits;
 

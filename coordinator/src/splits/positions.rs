@@ -1,17 +1,16 @@
 //! Shows sources their positions at the two moments at which they have no readers: before a job starts from a
 //! checkpoint, and after it has finished. What they answer stops no job.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use weir_checkpoint::{Manifest, SplitState};
+use weir_connector_api::{OperatorError, Split};
 use weir_core::error::report;
 use weir_core::{OperatorUid, Problem};
 use weir_graph::JobPlan;
 use weir_graph::plan::{PlannedOperator, PlannedRole};
 use weir_graph::rebuild::is_paused;
-use weir_operator_api::{OperatorError, SourceFactory, Split};
 
 use super::enumerate::SplitListing;
 use crate::config::seconds;
@@ -32,13 +31,16 @@ pub(crate) async fn restore_warnings(
     listing: &SplitListing,
 ) -> Vec<Problem> {
     let mut warnings = Vec::new();
-    for (source, factory) in sources(plan, listing) {
+    for source in sources(plan) {
         if !manifest.operators.iter().any(|state| state.uid == source.uid && state.kind == source.kind) {
             continue;
         }
         let (finished, open) =
             splits_in(manifest, &source.uid).into_iter().partition(|split| split.is_finished);
-        let asked = factory.restore_warnings(&source.uid, &source.settings, owned(finished), owned(open));
+        let asked = async {
+            let configured = listing.registry.configured_source(&source.kind, &source.settings)?;
+            configured.restore_warnings(owned(finished), owned(open)).await
+        };
         let said = in_time(asked, listing).await;
         for reason in said.unwrap_or_else(|why| vec![format!("its input is not checked for changes: {why}")])
         {
@@ -61,13 +63,13 @@ pub(crate) fn tell_finished<'s>(
     listing: &SplitListing,
 ) -> BoxFuture<'static, ()> {
     let mut calls = Vec::new();
-    for (source, factory) in
-        sources(plan, listing).into_iter().filter(|_| plan.options.checkpoints.interval.is_some())
-    {
-        let (uid, settings, listing) = (source.uid.clone(), source.settings.clone(), listing.clone());
+    for source in sources(plan).into_iter().filter(|_| plan.options.checkpoints.interval.is_some()) {
+        let configured = listing.registry.configured_source(&source.kind, &source.settings);
+        let (uid, listing) = (source.uid.clone(), listing.clone());
         let splits = owned(splits_of(&uid));
         calls.push(async move {
-            if let Err(why) = in_time(factory.job_finished(&uid, &settings, splits), &listing).await {
+            let told = async { configured?.job_finished(splits).await };
+            if let Err(why) = in_time(told, &listing).await {
                 tracing::warn!(source = %uid, why, "a source has not taken the last positions of the job");
             }
         });
@@ -75,13 +77,8 @@ pub(crate) fn tell_finished<'s>(
     Box::pin(async move { drop(join_all(calls).await) })
 }
 
-fn sources<'p>(
-    plan: &'p JobPlan,
-    listing: &SplitListing,
-) -> Vec<(&'p PlannedOperator, Arc<dyn SourceFactory>)> {
-    let operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
-    let sources = operators.filter(|operator| operator.role == PlannedRole::Source && !is_paused(operator));
-    sources.filter_map(|source| Some((source, listing.registry.source(&source.kind).cloned()?))).collect()
+fn sources(plan: &JobPlan) -> Vec<&PlannedOperator> {
+    plan.operators_in(PlannedRole::Source).filter(|source| !is_paused(source)).collect()
 }
 
 fn owned(states: Vec<&SplitState>) -> Vec<Split> {

@@ -1,11 +1,11 @@
 //! Asks the sources of a submitted job whether they can go on with the splits of a checkpoint.
 
 use weir_checkpoint::Manifest;
+use weir_connector_api::{OperatorError, Registry};
 use weir_core::error::report;
 use weir_core::{Problem, Value};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
-use weir_operator_api::{OperatorError, Registry};
 
 /// One problem for each source that cannot read its unfinished splits.
 pub(crate) async fn sources_fit(manifest: &Manifest, plan: &JobPlan, registry: &Registry) -> Vec<Problem> {
@@ -14,14 +14,14 @@ pub(crate) async fn sources_fit(manifest: &Manifest, plan: &JobPlan, registry: &
     for source in operators.filter(|operator| operator.role == PlannedRole::Source) {
         let before =
             manifest.operators.iter().find(|state| state.uid == source.uid && state.kind == source.kind);
-        let (Some(before), Some(factory)) = (before, registry.source(&source.kind).cloned()) else {
+        let Some(before) = before else {
             continue;
         };
         let splits = before.subtasks.iter().flat_map(|subtask| &subtask.splits);
         let open: Vec<Value> =
             splits.filter(|split| !split.is_finished).map(|split| split.description.clone()).collect();
-        let (uid, settings) = (source.uid.clone(), source.settings.clone());
-        let checked = weir_blocking::spawn(move || factory.check_restore(&uid, &settings, &open)).await;
+        let configured = registry.configured_source(&source.kind, &source.settings);
+        let checked = weir_blocking::spawn(move || configured?.check_restore(&open)).await;
         let broke = |error| Err(OperatorError::internal("checking the splits broke").because(error));
         if let Err(error) = checked.unwrap_or_else(broke) {
             let reason = format!("{} [{}]", report(&error), error.code);

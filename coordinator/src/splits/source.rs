@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{OperatorState, SplitState, SubtaskState};
+use weir_connector_api::Split;
 use weir_core::planted::{self, planted};
 use weir_core::{SplitIndex, SubtaskIndex, Value};
-use weir_operator_api::Split;
 
 use super::assign::deal;
 

@@ -7,10 +7,10 @@ mod outside;
 use std::sync::Arc;
 
 use tonic::Status;
+use weir_connector_api::Registry;
 use weir_connector_spec::catalog::{CatalogAnswer, CatalogRequest, TYPE};
 use weir_core::Clock;
 use weir_core::error::report;
-use weir_operator_api::Registry;
 use weir_proto::v1::{self, TokenRole as Role};
 use weir_sql::ClusterCatalog;
 

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use weir_connector_api::catalog::TableCatalog;
+use weir_connector_api::{OperatorError, Registry};
 use weir_connector_spec::catalog::{
     CatalogAnswer, CatalogRequest, CatalogTable, DEFAULT_DATABASE, Properties, TYPE, Verb,
 };
@@ -11,8 +13,6 @@ use weir_connector_spec::{Groups, Takes, check};
 use weir_core::error::report;
 use weir_core::settings::nearest;
 use weir_core::{Clock, residency};
-use weir_operator_api::catalog::TableCatalog;
-use weir_operator_api::{OperatorError, Registry};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use weir_checkpoint::{Manifest, SplitState};
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook, PrimarySink, RETIRED, Step};
+use weir_connector_api::{
+    CommitContext, Committable, MemoryBudget, OperatorError, PinnedOutput, SinkState, Split,
+};
 use weir_core::error::report;
 use weir_core::{CheckpointId, Incarnation, JobId, OperatorUid};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook, PrimarySink, RETIRED, Step};
-use weir_operator_api::{
-    CommitContext, Committable, MemoryBudget, OperatorError, PinnedOutput, SinkState, Split,
-};
 use weir_proto::v1::{self, PromotionEffect};
 
 use super::Site;
@@ -132,15 +132,14 @@ impl Site {
         let on_mirror =
             if request.resume_by_timestamp { OnMirror::ResumeByTimestamp } else { OnMirror::Refuse };
         for source in sources {
-            let Some(factory) = self.context.registry.source(&source.kind) else { continue };
+            let configured = self.context.registry.configured_source(&source.kind, &source.settings);
             let saved = open_splits(manifest, &source.uid);
             let mut splits = Vec::from_iter(saved.iter().map(|of| Split {
                 index: of.index,
                 description: of.description.clone(),
                 position: of.position.clone(),
             }));
-            let asked =
-                self.ask(factory.resume_at_standby(&source.uid, &source.settings, &mut splits, on_mirror));
+            let asked = self.ask(async { configured?.resume_at_standby(&mut splits, on_mirror).await });
             let outlook = match asked.await {
                 Ok(outlook) => outlook,
                 Err(cause) if request.suspend => {
@@ -196,6 +195,7 @@ impl Site {
         if let Some(manifest) = &run.copied {
             primary.last_output = last_output::of(manifest, &sink.uid);
         }
-        Some(shown(sink, self.ask(self.context.registry.sink(&sink.kind)?.retire(&primary, step)).await))
+        let configured = self.context.registry.sink(&sink.kind)?.configure_checked(&primary.context.settings);
+        Some(shown(sink, self.ask(async { configured?.retire(&primary, step).await }).await))
     }
 }

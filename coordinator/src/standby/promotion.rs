@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use weir_checkpoint::{Manifest, ObjectRef};
-use weir_operator_api::promotion::Step;
+use weir_connector_api::promotion::Step;
 use weir_proto::v1;
 
 use super::Site;

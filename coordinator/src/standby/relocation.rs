@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::Manifest;
+use weir_connector_api::Registry;
 use weir_connector_spec::Kind;
 use weir_core::Value;
 use weir_graph::call::{CALL, FUNCTION};
-use weir_operator_api::Registry;
 use weir_proto::{convert, v1};
 
 use crate::standby_bucket::Trouble;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::support::*;
+use weir_connector_api::metrics::{BAD_BY_CODE, WARNING};
 use weir_graph::rules;
-use weir_operator_api::metrics::{BAD_BY_CODE, WARNING};
 use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::support::*;
 use weir_checkpoint::{TableScope, TableState};
+use weir_connector_api::target::TARGET_TABLE;
 use weir_core::Value;
-use weir_operator_api::target::TARGET_TABLE;
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};
 use weir_testkit::clock::FakeClock;

@@ -1,8 +1,8 @@
 //! Where a job finds a service, and who it is there.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weir_connector_kit::configured::SettingsMap;
 use weir_connector_spec::Declared;
 use weir_core::residency::Destination;
 use weir_core::{Settings, Value};
@@ -92,7 +92,7 @@ impl Access {
     }
 
     /// What a sink adds to its settings at submission, so that it writes to one region from all workers.
-    pub fn settings_at_submission(&self) -> SettingsMap {
+    pub fn settings_at_submission(&self) -> BTreeMap<String, Value> {
         self.lacks_region.then(|| ("region".to_owned(), Value::from(self.region()))).into_iter().collect()
     }
 

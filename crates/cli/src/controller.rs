@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, value_parser};
+use weir_connector_api::SystemClock;
 use weir_controller::{ControllerConfig, WorkerScaling};
 use weir_core::settings::parse_duration;
-use weir_operator_api::SystemClock;
 
 use crate::arguments::Target;
 use crate::signals;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use tonic::Code;
 use weir_client::connection::{Authorized, authorized};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::leader;
 use weir_proto::v1::coordinator_service_client::CoordinatorServiceClient;
 use weir_proto::v1::{

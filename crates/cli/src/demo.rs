@@ -14,8 +14,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use weir_client::{documents, jobs, submission};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::v1;
 use weir_sql::Step;
 

@@ -9,8 +9,8 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use weir_client::dead_letters::{self, Counts, Filter, KeptLetters, Places};
 use weir_client::{connection, jobs};
+use weir_connector_api::BadRecord;
 use weir_graph::SubmittedJob;
-use weir_operator_api::BadRecord;
 
 use self::arguments::{DlqCommand, FilterOptions, ListOptions, PlaceOptions, ReplayOptions, ShowOptions};
 use self::listing::Listing;

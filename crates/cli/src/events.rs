@@ -8,8 +8,8 @@ use chrono::DateTime;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::v1::{self, JobEvent, JobState, JobTimeline};
 
 use crate::arguments::JobOptions;

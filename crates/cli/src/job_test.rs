@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
 use weir_graph::document::read_declaration;
-use weir_operator_api::SystemClock;
 use weir_rehearsal::job_test::{self, DeclaredTable, Program, Test, TestFile, TestResult, TestedJob};
 use weir_rehearsal::junit::{self, Case, Ending, Suite, printable};
 

@@ -7,7 +7,7 @@ use std::io::{IsTerminal, stderr};
 use anyhow::Context;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::prelude::*;
-use weir_operator_api::job_log::SPAN_TARGET;
+use weir_connector_api::job_log::SPAN_TARGET;
 
 use crate::arguments::{Arguments, LogFormat};
 

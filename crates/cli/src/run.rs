@@ -9,10 +9,10 @@ use tonic::Code;
 use weir_client::documents;
 pub(crate) use weir_client::submission::MAY_BE_ACCEPTED;
 use weir_client::submission::{self, Accepted, LEADER_TIMEOUT, RECONNECT_PAUSE};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
 use weir_graph::SubmittedJob;
 use weir_graph::limits::PARALLELISM_MAX;
-use weir_operator_api::SystemClock;
 use weir_proto::{leader, v1};
 
 use crate::arguments::{LocalRunOptions, RestoreOptions, RunOptions};

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use weir_connector_api::SystemClock;
 use weir_coordinator::{AtShutdown, CoordinatorConfig, MetricsRender, Replication};
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_worker::WorkerConfig;
 
 use crate::arguments::{CoordinatorOptions, LocalOptions, WorkerOptions};
@@ -21,7 +21,7 @@ use crate::worker_dir::TemporaryWorkerDir;
 use crate::{client, network, tokens};
 
 /// The sources and sinks that a job may name.
-pub fn connectors() -> weir_operator_api::Registry {
+pub fn connectors() -> weir_connector_api::Registry {
     crate::engine().registry().clone()
 }
 

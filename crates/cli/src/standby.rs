@@ -12,8 +12,8 @@ use anyhow::{bail, ensure};
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
 use futures::{StreamExt, stream};
 use weir_client::named::NamedJobs;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::v1::{self, NamedJobPhase as Phase};
 
 use self::arguments::{PromoteOptions, StandbyCommand};

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use weir_client::named::NamedJobs;
 use weir_client::{connection, jobs};
-use weir_operator_api::OperatorError;
+use weir_connector_api::OperatorError;
 use weir_proto::v1;
 use weir_state_reader::summary::Summary;
 use weir_state_reader::{NOT_FOUND, StateReader};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
 use weir_core::settings::parse_duration;
-use weir_operator_api::SystemClock;
 use weir_proto::v1::{self, ClusterDetails, WorkerDetails, WorkerState};
 
 use crate::arguments::Target;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tonic::{Code, Status};
+use weir_connector_api::SystemClock;
 use weir_connector_spec::catalog::{CatalogAnswer, CatalogRequest};
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::{net, v1};
 
 use crate::connection::Client;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tonic::{Code, Response, Status};
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::v1;
 use weir_proto::v1::named_job_service_client::NamedJobServiceClient;
 

@@ -3,9 +3,9 @@
 use chrono::DateTime;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
+use weir_connector_api::text::read_timestamp;
 use weir_connector_spec::SqlType;
 use weir_graph::time_zone::TimeZone;
-use weir_operator_api::text::read_timestamp;
 use weir_proto::v1;
 use weir_proto::v1::result_service_client::ResultServiceClient;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use arrow_array::RecordBatch;
+use weir_connector_api::{Gauges, MemoryBudget, ReaderContext, SourceEvent, SourceReader, SystemClock};
 use weir_core::{OperatorUid, Problem, Settings, SubtaskIndex, Value};
-use weir_operator_api::{Gauges, MemoryBudget, ReaderContext, SourceEvent, SourceReader, SystemClock};
 
 /// Rows that are read at once.
 const BATCH_ROWS: usize = 1024;
@@ -31,13 +31,13 @@ impl SourceRows {
             .source(kind)
             .with_context(|| format!("this weir was built without '{kind}', which reads {what}"))?;
         let checked = Settings::new("", settings);
-        let is_described = source.describe(&checked).is_some();
+        let is_described = source.configure(&checked).is_some();
         let problems: Vec<String> = checked.finish().iter().map(Problem::to_string).collect();
         if !is_described || !problems.is_empty() {
             bail!("{what} cannot be read: {}", problems.join("; "));
         }
         let uid = OperatorUid::from("command");
-        let splits = match source.enumerate(&uid, settings, 1).await {
+        let splits = match source.configure_checked(settings)?.enumerate(1).await {
             Ok(splits) => splits,
             Err(error) if error.code == "file-not-found" => {
                 return Ok(SourceRows { reader: None, what, unreadable: 0 });
@@ -58,8 +58,13 @@ impl SourceRows {
             memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),
             gauges: Gauges::default(),
+            log_seat: None,
         };
-        let reader = source.reader(context).await.with_context(|| format!("read {what}"))?;
+        let reader = source
+            .configure_checked(settings)?
+            .reader(context)
+            .await
+            .with_context(|| format!("read {what}"))?;
         Ok(SourceRows { reader: Some(reader), what, unreadable: 0 })
     }
 

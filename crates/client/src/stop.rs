@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::v1::{self, JobState, TaskState};
 
 use crate::connection::Client;

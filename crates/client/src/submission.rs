@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tonic::Code;
+use weir_connector_api::SystemClock;
 use weir_core::{Clock, Problem};
 use weir_graph::SubmittedJob;
-use weir_operator_api::SystemClock;
 use weir_proto::convert::{job_to_proto, problem_from_proto};
 use weir_proto::{leader, v1};
 

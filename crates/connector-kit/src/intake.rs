@@ -2,8 +2,8 @@
 //! room for a value since, so it looks again before the first row of a batch becomes a bad record.
 
 use async_trait::async_trait;
+use weir_connector_api::{BadRecord, JsonRows, Result};
 use weir_core::{Batch, ChangeKind};
-use weir_operator_api::{BadRecord, JsonRows, Result};
 
 use crate::change_buffer::Refusal;
 

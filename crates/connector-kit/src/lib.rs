@@ -3,11 +3,9 @@
 //! not know a format or a connector.
 
 pub mod change_buffer;
-pub mod configured;
 pub mod guard;
 pub mod intake;
 pub mod local_path;
-pub mod nothing;
 pub mod pace;
 pub mod pattern;
 pub mod pruning;

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use weir_connector_api::OperatorError;
 use weir_core::random::SplitMix64;
 use weir_core::{Backoff, Clock, Random};
-use weir_operator_api::OperatorError;
 
 /// The pauses between the tries of a request, unless a setting of the connector chooses them.
 pub const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(5));

@@ -1,11 +1,9 @@
-//! The [rounds of a rebuild](weir_operator_api::replay) for a source with fixed splits (pure).
+//! The [rounds of a rebuild](weir_connector_api::replay) for a source with fixed splits (pure).
 //! A round begins with the descriptions of the serving run's splits, and reads up to their positions.
 
+use weir_connector_api::replay::{ReplayProgress, SavedSplit};
+use weir_connector_api::{SettingsMap, Split};
 use weir_core::{Settings, SplitIndex, Value};
-use weir_operator_api::Split;
-use weir_operator_api::replay::{ReplayProgress, SavedSplit};
-
-use crate::configured::SettingsMap;
 
 const SETTING: &str = "rebuild.splits";
 

@@ -1,4 +1,4 @@
-//! Reads the log of a database once for all sources of a job that [share it](weir_operator_api::shared_log).
+//! Reads the log of a database once for all sources of a job that [share it](weir_connector_api::shared_log).
 //!
 //! The log is read in **passes**. A pass begins at the least position of the members that follow the log, and
 //! hands every chunk to each of them. A member picks its own changes, and skips those that it has seen. The
@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::AbortHandle;
 use tracing::Instrument;
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::CheckpointId;
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{OperatorError, Result};
 
 /// The log waits while a member has so many deliveries before it.
 const QUEUED_MAX: usize = 4;

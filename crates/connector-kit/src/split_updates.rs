@@ -11,9 +11,9 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::types::UInt64Type;
 use arrow_array::{ArrayRef, RecordBatch, UInt64Array};
+use weir_connector_api::{Gauges, OperatorError, Result, SinkContext, StateScope, StateTable};
 use weir_connector_spec::{Setting, Takes, setting};
 use weir_core::{Changes, Settings};
-use weir_operator_api::{Gauges, OperatorError, Result, SinkContext, StateScope, StateTable};
 
 /// The setting that turns the stop into a warning. A sink declares and checks it with its others.
 pub const IGNORE_REFUSED_UPDATES: Setting = setting(

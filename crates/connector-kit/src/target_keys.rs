@@ -10,14 +10,14 @@ use std::sync::Arc;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray, TimestampMicrosecondArray};
 use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef};
 use async_trait::async_trait;
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::reconcile::{KeyedTarget, target_key};
+use weir_connector_api::{
+    BadRecord, ReaderContext, Result, SettingsMap, SourceEvent, SourceReader, Split, SplitPosition,
+};
 use weir_core::time_text::read_timestamp_in;
 use weir_core::time_zone::{TimeZone, ZoneClock};
 use weir_core::{Batch, Clock, Settings, SplitIndex, Value, data_type};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::reconcile::{KeyedTarget, target_key};
-use weir_operator_api::{BadRecord, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition};
-
-use crate::configured::SettingsMap;
 
 /// For each key the text of each of its columns, if it has one.
 pub type Page = Vec<Vec<Option<String>>>;
@@ -58,8 +58,8 @@ pub fn read_schema(settings: &Settings<'_>) -> Option<SchemaRef> {
 }
 
 /// Describes a source of such keys.
-pub fn properties(schema: SchemaRef) -> SourceProperties {
-    SourceProperties { schema, is_bounded: true, can_project: false, parallelism_max: None }
+pub fn properties(schema: &SchemaRef) -> SourceProperties {
+    SourceProperties { ignores_parse_errors: true, ..SourceProperties::new(Arc::clone(schema), true) }
 }
 
 /// Its splits.

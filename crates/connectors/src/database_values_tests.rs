@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use weir_connector_api::lookup::{LookupContext, LookupFactory};
 use weir_connector_spec::texts;
 use weir_core::{ChangeKind, SubtaskIndex, Value};
-use weir_operator_api::lookup::{LookupContext, LookupFactory};
 use weir_testkit::rules::SourceCheck;
 use weir_testkit::source_contract::{SettingsMap, lines};
 use weir_testkit::{FakeClock, PostgresServer, read_rows, schema};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_connector_spec::{Connector, Declared, Groups, Kind, Setting, Takes};
 use weir_core::{Settings, Value};
+use weir_testkit::{TestSink, TestSource};
 
 fn all(groups: Groups) -> impl Iterator<Item = &'static Setting> {
     groups.iter().copied().flatten()

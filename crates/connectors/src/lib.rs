@@ -18,7 +18,7 @@ pub use weir_connector_jdbc as jdbc;
 pub use weir_connector_kafka as kafka;
 #[cfg(feature = "kinesis")]
 pub use weir_connector_kinesis as kinesis;
-pub use weir_connector_kit::{guard, nothing, pace, pattern, secret};
+pub use weir_connector_kit::{guard, pace, pattern, secret};
 pub use weir_connector_mqtt as mqtt;
 #[cfg(feature = "mysql-cdc")]
 pub use weir_connector_mysql_cdc as mysql_cdc;
@@ -37,7 +37,7 @@ mod lookup_contract;
 #[cfg(test)]
 mod option_effect_tests;
 
-use weir_operator_api::Registry;
+use weir_connector_api::Registry;
 
 /// The connectors that every build has.
 fn basic_registry() -> Registry {

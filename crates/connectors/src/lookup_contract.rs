@@ -1,13 +1,13 @@
-//! What every lookup table must keep ([`weir_operator_api::lookup`]), held against each of them, and what
+//! What every lookup table must keep ([`weir_connector_api::lookup`]), held against each of them, and what
 //! only one of them does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_connector_api::Result;
+use weir_connector_api::lookup::{LookupContext, LookupTable};
 use weir_core::{RetryHint, Settings, SubtaskIndex, Value};
-use weir_operator_api::Result;
-use weir_operator_api::lookup::{LookupContext, LookupTable};
 use weir_testkit::{FakeClock, RedisServer, print_rows, read_rows, schema};
 
 const SCHEMA: [&str; 5] = ["risk DOUBLE", "id BIGINT", "name STRING", "land STRING", "since TIMESTAMP"];

@@ -5,6 +5,8 @@
 //! binary hash by their bytes with XXH3-64 (seed 0). A null hashes to a constant. The hashes of several
 //! columns are folded in order, and so are the fields of a row and, after their count, the items of a list.
 
+use std::sync::Arc;
+
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef};
@@ -176,6 +178,23 @@ pub fn is_one_text(column: &dyn Array) -> bool {
     texts.null_count() == 0 && bytes.starts_with(&bytes[length as usize..]) && other_lengths() == 0
 }
 
+/// `-0.0` becomes `0.0`, and every NaN the same NaN, as in the key hash.
+pub fn one_pattern_per_number(column: &ArrayRef) -> ArrayRef {
+    match column.data_type() {
+        DataType::Float32 => Arc::new(
+            column
+                .as_primitive::<Float32Type>()
+                .unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value + 0.0 }),
+        ),
+        DataType::Float64 => Arc::new(
+            column
+                .as_primitive::<Float64Type>()
+                .unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value + 0.0 }),
+        ),
+        _ => column.clone(),
+    }
+}
+
 /// One bit pattern per number: `-0.0` is `0.0`, every NaN is the same NaN.
 fn float_bits(value: f64) -> u64 {
     if value == 0.0 {
@@ -203,8 +222,6 @@ fn fold(column: &dyn Array, is_first: bool, hashes: &mut [u64], hash: impl Fn(us
 mod tests {
     use super::*;
     use arrow_array::{Int32Array, Int64Array, StringArray};
-    use std::sync::Arc;
-
     fn hash(columns: &[ArrayRef]) -> Vec<u64> {
         let mut hashes = Vec::new();
         hash_columns(columns, &mut hashes).expect("columns are keys");

@@ -21,12 +21,15 @@ pub mod hex;
 pub mod ids;
 pub mod key_group;
 pub mod key_hash;
+pub mod memory_budget;
 pub mod metric;
+mod operator_error;
 pub mod planted;
 pub mod provenance;
 pub mod quantity;
 pub mod random;
 pub mod residency;
+pub mod row_table;
 pub mod settings;
 pub mod time;
 #[doc(hidden)]
@@ -49,6 +52,7 @@ pub use ids::{
     SubtaskIndex, VertexId, WorkerId,
 };
 pub use key_group::{KeyGroup, KeyGroupRange};
+pub use operator_error::OperatorError;
 pub use provenance::{ArrivalTimes, Provenance, ProvenanceBuilder, SourceRecord};
 pub use random::Random;
 pub use settings::{Problem, Settings};

@@ -14,8 +14,8 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
+use weir_connector_api::Registry;
 use weir_graph::{Catalog, SubmittedJob};
-use weir_operator_api::Registry;
 use weir_rehearsal::Rehearsal;
 pub use weir_rehearsal::{Options, with_kinds};
 

@@ -3,8 +3,8 @@
 use arrow_array::RecordBatch;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::Schema;
+use weir_connector_api::Result;
 use weir_core::{Batch, ChangeKind, Changes, SinkInput};
-use weir_operator_api::Result;
 
 use crate::RowPlace;
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use weir_connector_api::job_files;
 use weir_connector_kit::guard::private;
-use weir_operator_api::job_files;
 
 use crate::buckets::Buckets;
 use crate::disk;

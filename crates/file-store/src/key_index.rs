@@ -11,7 +11,7 @@ use arrow_row::RowConverter;
 use arrow_schema::Schema;
 use roaring::RoaringTreemap;
 use uuid::Uuid;
-use weir_operator_api::{BufferShare, MemoryBudget, Result};
+use weir_connector_api::{BufferShare, MemoryBudget, Result};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::changes::row_converter;

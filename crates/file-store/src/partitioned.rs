@@ -11,7 +11,7 @@ use arrow_select::interleave::interleave_record_batch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use weir_operator_api::{BufferShare, MemoryBudget, OperatorError, Result};
+use weir_connector_api::{BufferShare, MemoryBudget, OperatorError, Result};
 
 /// The rows that a writer holds, in bytes: a sixteenth of its worker's memory, within these bounds.
 const BUFFER_BYTES: (usize, usize) = (1 << 20, 64 << 20);

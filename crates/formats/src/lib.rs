@@ -1,6 +1,6 @@
 //! Record formats: they decode bytes into rows and encode rows as bytes. Connectors (`files`) use them. A
 //! format must not know other formats, nor where the bytes come from. All share the column builders in
-//! `column.rs`, and the text of single values, which is in `weir-operator-api` because bad records need it
+//! `column.rs`, and the text of single values, which is in `weir-connector-api` because bad records need it
 //! too.
 
 #[cfg(feature = "schemas")]
@@ -36,8 +36,8 @@ use std::ops::Range;
 use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Schema};
 use async_trait::async_trait;
-pub use weir_operator_api::text;
-use weir_operator_api::{BadRecord, Result, Stall};
+pub use weir_connector_api::text;
+use weir_connector_api::{BadRecord, Result, Stall};
 
 /// For subjects of a schema registry, the versions that a job was written for. Names may have a `*`.
 pub type SchemaVersions = BTreeMap<String, i64>;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
+use weir_connector_api::places::{Destination, Endpoint};
+use weir_connector_api::{BadRecord, JsonRows, ReaderContext, Result};
 use weir_core::Settings;
 use weir_core::key_hash::is_key_type;
 use weir_core::settings::nearest;
-use weir_operator_api::places::{Destination, Endpoint};
-use weir_operator_api::{BadRecord, JsonRows, ReaderContext, Result};
 
 use crate::changes::changelog;
 use crate::convert::Conversion;
@@ -369,6 +369,16 @@ impl ReadFormat {
                 Box::new(RegistryDecoder::new(format, columns, registry, context)?)
             }
         })
+    }
+
+    /// Whether values that do not fit their columns become null, so that every record may be bad.
+    pub fn ignores_parse_errors(&self) -> bool {
+        match self {
+            ReadFormat::Json { conversion, .. } => *conversion == Conversion::FlinkOrNull,
+            ReadFormat::JsonChanges { options, .. } => options.conversion == Conversion::FlinkOrNull,
+            ReadFormat::Csv(options) => options.conversion == Conversion::FlinkOrNull,
+            _ => false,
+        }
     }
 }
 

@@ -3,9 +3,9 @@
 
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Schema, SchemaRef};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::Declared;
 use weir_core::{Settings, data_type};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::column::ColumnBuilder;
 use crate::messages::{EncodeMessages, Framing, LENGTH_BYTES, Messages, next_frame};

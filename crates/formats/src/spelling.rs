@@ -10,8 +10,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, ArrayRef, ListArray, RecordBatch, StructArray, TimestampMicrosecondArray};
 use arrow_schema::{DataType, Field, FieldRef, Fields, Schema, TimeUnit};
+use weir_connector_api::Result;
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
 
 use crate::csv::{CsvHeader, CsvMarks};
 use crate::messages::{EncodeMessages, Messages};

@@ -3,7 +3,7 @@
 //! rules of its own.
 
 use arrow_buffer::i256;
-use weir_operator_api::text;
+use weir_connector_api::text;
 
 use crate::column::ColumnBuilder;
 use crate::convert::read_rounded;

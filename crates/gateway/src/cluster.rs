@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 use weir_client::connection::{ANSWER_BYTES_MAX, Authorized, Client, Identity, lazy_channel};
-use weir_operator_api::SystemClock;
+use weir_connector_api::SystemClock;
 use weir_proto::net::{Connection, Listener, Network};
 use weir_proto::v1::access_service_client::AccessServiceClient;
 use weir_proto::v1::coordinator_service_client::CoordinatorServiceClient;

@@ -23,6 +23,8 @@ pub struct SourceDescription {
     pub can_project: bool,
     /// The most subtasks it can use, if limited.
     pub parallelism_max: Option<u32>,
+    /// Whether the job's object store keys (`s3.*`) are its defaults.
+    pub takes_store_keys: bool,
 }
 
 /// What a connector says about a sink with given settings and input.
@@ -94,7 +96,7 @@ pub trait Catalog {
     /// Describes a source; `None` after recording problems in `settings`. The caller finishes `settings`.
     fn source(&self, kind: &str, settings: &Settings<'_>) -> Option<SourceDescription>;
 
-    /// Whether the job's object store keys (`s3.*`) are the defaults of a source, lookup table or function.
+    /// Whether the job's object store keys (`s3.*`) are the defaults of a lookup table or function.
     fn takes_store_keys(&self, _kind: &str, _settings: &Settings<'_>) -> bool {
         false
     }

@@ -7,8 +7,8 @@ use std::io::Read;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::hex;
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::address::is_bucket;
 
 use crate::settings::{ModelSettings, Resolved};

@@ -8,10 +8,12 @@ use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use ort::session::RunOptions;
+use weir_connector_api::call::{
+    Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion, Returned,
+};
+use weir_connector_api::places::Places;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Clock, Settings, Value};
-use weir_operator_api::call::{Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion, Returned};
-use weir_operator_api::places::Places;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::scorer::Scorer;
 use crate::settings::{ModelSettings, Resolved, location};

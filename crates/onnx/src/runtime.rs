@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use ort::environment::Environment;
 use ort::logging::LogLevel;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 const LIBRARY: &str = "ORT_DYLIB_PATH";
 /// The only switch that keeps a library with a telemetry client from sending anything. It must be set before

@@ -11,8 +11,8 @@ use ort::environment::Environment;
 use ort::session::builder::AutoDevicePolicy;
 use ort::session::{RunOptions, Session, SessionInputValue};
 use ort::value::DynValue;
-use weir_operator_api::call::{FailedRow, Returned};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::call::{FailedRow, Returned};
+use weir_connector_api::{OperatorError, Result};
 
 use crate::inputs::{self, Feed};
 use crate::outputs::{self, Matrix};

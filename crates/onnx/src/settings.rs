@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Settings, Value, data_type};
 use weir_formats::schema::read_columns;
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::S3Options;
 use weir_s3::address::{canonical, is_bucket};
 

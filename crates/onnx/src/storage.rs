@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use weir_connector_api::{OperatorError, Result, job_files};
 use weir_core::Value;
 use weir_file_store::{Buckets, FileError, JobFile};
-use weir_operator_api::{OperatorError, Result, job_files};
 use weir_s3::address::is_bucket;
 use weir_s3::{RequestLimits, S3Options};
 

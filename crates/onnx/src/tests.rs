@@ -11,9 +11,9 @@ use arrow_array::types::{Float32Type, Int32Type};
 use arrow_array::{ArrayRef, ListArray, RecordBatch, StringArray};
 use arrow_cast::display::array_value_to_string;
 use expect_test::expect;
+use weir_connector_api::call::{Callee, CalleeContext, CalleeFactory, Returned};
+use weir_connector_api::{Result, SystemClock};
 use weir_core::{SubtaskIndex, Value};
-use weir_operator_api::call::{Callee, CalleeContext, CalleeFactory, Returned};
-use weir_operator_api::{Result, SystemClock};
 
 use crate::Onnx;
 use crate::scorer::Scorer;

@@ -59,7 +59,7 @@ pub trait SplitTracker {
     /// An event of the source's splits.
     fn on_split(&mut self, event: SplitEvent, out: &mut dyn Output) -> Result<Progress>;
 
-    /// The split has no more rows in this [round of a rebuild](crate::replay). It does not hold the watermark
+    /// The split has no more rows in this round of a rebuild. It does not hold the watermark
     /// back, but its time is kept for the job that goes on with it. [`SplitEvent::Finished`] follows if the
     /// split has ended for good. The task passes the call on to the next operators.
     fn on_at_bound(&mut self, _split: SplitIndex, _out: &mut dyn Output) {}

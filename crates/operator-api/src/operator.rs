@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use arrow_schema::SchemaRef;
 pub use weir_core::element::OutputTag;
-use weir_core::{Batch, Clock, EventTime, KeyGroupRange, OperatorUid, SplitIndex, SubtaskIndex};
-
+use weir_core::{Batch, Clock, EventTime, KeyGroupRange, OperatorUid, SubtaskIndex};
 use weir_state::{FrozenTable, KeyedContext, StateStores, StateTable};
 
-use crate::bad_record::BadRecord;
 use crate::call::CalleeFactories;
 use crate::capability::Request;
 use crate::lookup::LookupFactories;
 use crate::process::ProcessFactories;
-use crate::{Gauges, OperatorError, Result};
+use crate::{BadRecord, Gauges, OperatorError, Result, SplitEvent};
 
 /// Takes the results of an operator. The chain implements it. Calls never block and never fail: if there is
 /// no room downstream, the task keeps the rows and gives the operator no input until they are sent.
@@ -64,31 +62,6 @@ pub enum Progress {
     More,
 }
 
-/// An event of a source's splits.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SplitEvent {
-    /// The subtask reads this split from now on. It holds the watermark back until it is finished or idle.
-    Added(SplitIndex),
-    /// The subtask will read this split after others. It holds the watermark back like an added one, but it
-    /// cannot become idle before its first rows: rows are waiting in it, and they would be late.
-    Queued(SplitIndex),
-    /// The split was read to its end.
-    Finished(SplitIndex),
-    /// The split has records that wait for their turn, so the next `Waited` is no silence of it.
-    Backlogged(SplitIndex),
-    /// The source has waited `waited_us` microseconds for rows of all added splits, whichever of them had
-    /// some. Time under backpressure does not count. Sent about every `pipeline.auto-watermark-interval`.
-    Waited {
-        /// **Units**: microseconds since the last such event.
-        waited_us: i64,
-    },
-    /// The subtask has no splits and waits for new ones. Sent as often as `Waited`.
-    Unassigned {
-        /// **Units**: microseconds since the last such event.
-        waited_us: i64,
-    },
-}
-
 /// How far a source subtask has come within its alignment group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AlignedPosition {
@@ -130,7 +103,7 @@ pub struct OperatorContext {
     /// The process functions of this binary.
     pub processes: ProcessFactories,
     /// The `weir_expr::Functions` that expressions may call; `None` for the built-in ones. The type is erased
-    /// so that connectors, which share this crate, do not depend on DataFusion.
+    /// so that this crate does not depend on DataFusion.
     pub functions: Option<Arc<dyn Any + Send + Sync>>,
 }
 

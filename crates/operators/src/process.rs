@@ -26,6 +26,7 @@ mod stores;
 mod tables;
 mod value;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -83,26 +84,52 @@ pub trait ProcessFunction: Send + 'static {
 /// The factory of a function that `open` declares and makes.
 pub fn factory<F: ProcessFunction>(
     open: impl Fn(&mut Setup<'_>) -> Result<F> + Send + Sync + 'static,
-) -> Arc<dyn ProcessFactory> {
-    Arc::new(Factory(Box::new(open)))
+) -> Arc<FunctionFactory> {
+    let factory = Arc::new(Factory(Box::new(open)));
+    let declaring = Arc::clone(&factory);
+    Arc::new(FunctionFactory {
+        declare: Box::new(move |config| Ok(declaring.open(config)?.1.declaration.to_value())),
+        create: Box::new(move |settings, context| factory.create(settings, context)),
+    })
+}
+
+type Declare = dyn Fn(&Settings<'_>) -> std::result::Result<weir_core::Value, String> + Send + Sync;
+type Create = dyn Fn(&BTreeMap<String, weir_core::Value>, &OperatorContext) -> Created + Send + Sync;
+type Created = weir_operator_api::Result<Box<dyn Operator>>;
+
+/// One version of a process function, whatever its type.
+pub struct FunctionFactory {
+    declare: Box<Declare>,
+    create: Box<Create>,
+}
+
+impl FunctionFactory {
+    /// Makes the operator of one subtask from its planned settings.
+    pub fn create(
+        &self,
+        settings: &BTreeMap<String, weir_core::Value>,
+        context: &OperatorContext,
+    ) -> Created {
+        (self.create)(settings, context)
+    }
+}
+
+impl ProcessFactory for FunctionFactory {
+    fn declare(&self, config: &Settings<'_>) -> std::result::Result<weir_core::Value, String> {
+        (self.declare)(config)
+    }
 }
 
 type Open<F> = Box<dyn Fn(&mut Setup<'_>) -> Result<F> + Send + Sync>;
 
 struct Factory<F>(Open<F>);
 
-impl<F> Factory<F> {
+impl<F: ProcessFunction> Factory<F> {
     fn open(&self, config: &Settings<'_>) -> std::result::Result<(F, Declared), String> {
         let mut setup = Setup::new(config);
         let function =
             (self.0)(&mut setup).map_err(|error| format!("it cannot open: {}", report(&*error)))?;
         Ok((function, setup.finish()?))
-    }
-}
-
-impl<F: ProcessFunction> ProcessFactory for Factory<F> {
-    fn declare(&self, config: &Settings<'_>) -> std::result::Result<weir_core::Value, String> {
-        Ok(self.open(config)?.1.declaration.to_value())
     }
 
     fn create(
@@ -137,9 +164,10 @@ pub(crate) fn create(
     context: &OperatorContext,
 ) -> weir_operator_api::Result<Box<dyn Operator>> {
     let found = context.processes.find(&process.function, process.version);
-    found
-        .map_err(|lacks| OperatorError::external(CODE, format!("this worker {lacks}")))?
-        .create(settings, context)
+    let found = found.map_err(|lacks| OperatorError::external(CODE, format!("this worker {lacks}")))?;
+    let found: &dyn Any = &**found;
+    let foreign = || OperatorError::internal("a process function was not made by `weir::process`");
+    found.downcast_ref::<FunctionFactory>().ok_or_else(foreign)?.create(settings, context)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Row};
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::failure;
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio_postgres::{Client, Config, config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::TlsConnector;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::failure::is_passing_io;
 use crate::{Server, SslMode, failure, refused, tls, unreachable};

@@ -5,8 +5,8 @@
 use std::error::Error as _;
 use std::io;
 
+use weir_connector_api::OperatorError;
 use weir_connector_kit::retry;
-use weir_operator_api::OperatorError;
 
 /// Error code of a database that may answer later.
 pub const UNREACHABLE: &str = "database-unreachable";

@@ -4,14 +4,14 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weir_connector_api::Result;
+use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_connector_kit::guard::private;
 use weir_connector_kit::secret;
 use weir_connector_spec::Kind;
 use weir_core::Settings;
 use weir_core::address::Reach;
-use weir_operator_api::Result;
-use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 
 use crate::{TableName, refused, unreachable};
 

@@ -4,8 +4,8 @@
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use weir_operator_api::call::{AggregateCallee, CalleeContext};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::call::{AggregateCallee, CalleeContext};
+use weir_connector_api::{OperatorError, Result};
 
 use crate::callee::PythonCallee;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use weir_connector_api::call::Completion;
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_core::{Settings, Value};
-use weir_operator_api::call::Completion;
-use weir_operator_api::{OperatorError, Result, SystemClock};
 
 use crate::child::Child;
 use crate::settings::{Function, INSTALLED, LOAD_CODE, Runtime, checked};

@@ -13,9 +13,9 @@ use arrow_schema::{ArrowError, SchemaRef};
 use arrow_select::concat::concat_batches;
 use async_trait::async_trait;
 use serde_json::{Value as Json, json};
+use weir_connector_api::call::{Callee, CalleeContext, FailedRow, Returned};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Clock;
-use weir_operator_api::call::{Callee, CalleeContext, FailedRow, Returned};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::bundle::to_json;
 use crate::child::{Broken, Child, Reply};

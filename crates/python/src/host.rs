@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Clock, JobId};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::child::{Broken, Child, Reply};
 use crate::modules;

@@ -20,12 +20,12 @@ use std::sync::Arc;
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_core::{JobId, Settings, Value};
-use weir_operator_api::call::{
+use weir_connector_api::call::{
     AggregateCallee, Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion,
 };
-use weir_operator_api::stage::{Stage, StageContext};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::stage::{Stage, StageContext};
+use weir_connector_api::{OperatorError, Result};
+use weir_core::{JobId, Settings, Value};
 
 use crate::bundle::Bundles;
 use crate::callee::PythonCallee;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use sqlparser::dialect::GenericDialect;
 use sqlparser::parser::Parser;
+use weir_connector_api::call::Signature;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::{Column, SqlType, written_secret};
 use weir_core::{Settings, Value, quantity};
-use weir_operator_api::call::Signature;
-use weir_operator_api::{OperatorError, Result};
 
 /// The error code of a function that cannot be loaded.
 pub(crate) const LOAD_CODE: &str = "python-load";

@@ -17,9 +17,9 @@ use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, SchemaRef};
 use async_trait::async_trait;
 use serde_json::{Value as Json, json};
+use weir_connector_api::stage::{KeyState, LogChange, Logs, Stage, StageContext, Step, StepResult, Work};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{JobId, Settings, Value};
-use weir_operator_api::stage::{KeyState, LogChange, Logs, Stage, StageContext, Step, StepResult, Work};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::child::Reply;
 use crate::host::{Answering, FAILED_CODE, Host, Hosts, Launch};

@@ -10,9 +10,9 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, RecordBatchOptions};
 use tempfile::TempDir;
+use weir_connector_api::SystemClock;
+use weir_connector_api::call::Returned;
 use weir_core::{Clock, SubtaskIndex};
-use weir_operator_api::SystemClock;
-use weir_operator_api::call::Returned;
 
 use super::*;
 

@@ -12,12 +12,12 @@ use arrow_ipc::writer::StreamWriter;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use uuid::Uuid;
-use weir_core::{Batch, Settings, Value};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::{
-    BadRecord, CommitContext, Committable, CommittedCut, PreparedOutput, Registry, Result, SinkCommitter,
-    SinkContext, SinkCut, SinkFactory, SinkWriter,
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::{
+    BadRecord, CommitContext, Committable, CommittedCut, PreparedOutput, Registry, Result, Sink,
+    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
 };
+use weir_core::{Batch, Settings, Value};
 
 use crate::stand_in::{self, unusable};
 
@@ -52,30 +52,51 @@ pub fn published(directory: &Path) -> io::Result<Vec<Part>> {
 
 pub struct CaptureSink(pub Registry);
 
-#[async_trait]
 impl SinkFactory for CaptureSink {
     fn kind(&self) -> &'static str {
         KIND
     }
 
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        let real = match stand_in::real_kind(settings).as_str() {
+            "" => None,
+            kind => Some(self.0.sink(kind)?.configure(settings)?),
+        };
+        Some(Box::new(ConfiguredCapture { real }))
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+struct ConfiguredCapture {
+    /// `None` for a capture that was added, and replaces no sink.
+    real: Option<Box<dyn Sink>>,
+}
+
+#[async_trait]
+impl Sink for ConfiguredCapture {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        match stand_in::real_kind(settings).as_str() {
-            // It was added, and replaces no sink.
-            "" => Some(SinkProperties::default()),
-            kind => self.0.sink(kind)?.describe(settings, input),
-        }
+        let Some(real) = &self.real else { return Some(SinkProperties::default()) };
+        // It takes what shapes the plan, and nothing that concerns the real target.
+        let SinkProperties { parallelism_max, takes, takes_store_keys, partition_by, .. } =
+            real.describe(settings, input)?;
+        Some(SinkProperties {
+            parallelism_max,
+            takes,
+            takes_store_keys,
+            partition_by,
+            ..SinkProperties::default()
+        })
     }
 
-    fn restarts_by_subtask(&self) -> bool {
-        true
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        Ok(Box::new(Writer::new(stand_in::own(&Settings::new("", &context.settings))?)))
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        Ok(Box::new(Writer::new(stand_in::own(&context.settings)?)))
-    }
-
-    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(Committer(stand_in::own(&context.settings)?)))
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+        Ok(Box::new(Committer(stand_in::own(&Settings::new("", &context.settings))?)))
     }
 }
 

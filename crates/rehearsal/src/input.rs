@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
-use weir_core::{Clock, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
-use weir_graph::PlannedOperator;
-use weir_operator_api::rehearsal::{Reading, RehearsalInput};
-use weir_operator_api::{
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest};
+use weir_connector_api::{
     Gauges, MemoryBudget, ReaderContext, Registry, SourceEvent, SourceFactory, SourceReader, Split,
     SystemClock,
 };
+use weir_core::{Clock, OperatorUid, SplitIndex, SubtaskIndex, Value};
+use weir_graph::PlannedOperator;
 
 use crate::recording::{Recorder, Recording};
 use crate::turns::Turns;
@@ -121,6 +121,7 @@ pub fn reader_context(
         memory: MemoryBudget::unlimited(),
         clock,
         gauges: Gauges::default(),
+        log_seat: None,
     })
 }
 
@@ -142,7 +143,7 @@ impl Scan {
     ) -> anyhow::Result<Scan> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let context = reader_context(uid, (settings, splits), Arc::clone(&clock))?;
-        let reader = factory.reader(context).await?;
+        let reader = factory.configure_checked(settings)?.reader(context).await?;
         Ok(Scan { reader, clock, deadline: None, records: 0, has_ended: false })
     }
 
@@ -240,12 +241,12 @@ impl FixedSource {
         options: &Options,
     ) -> anyhow::Result<FixedSource> {
         let factory = Arc::clone(registry.source(&source.kind).context("its kind is unknown")?);
-        let described = factory.describe(&Settings::new("", &source.settings)).context("wrong settings")?;
+        let described = registry.describe_source(&source.kind, &source.settings).context("wrong settings")?;
         let input = if options.is_as_written {
             let settings = source.settings.clone();
             RehearsalInput { settings, splits: Vec::new(), reading: Reading::Open, note: None }
         } else {
-            factory.rehearsal_input(&source.uid, &source.settings, parallelism).await?
+            RehearsalRequest { factory: factory.as_ref(), given: &source.settings, parallelism }.ask().await?
         };
         let (uid, kind) = (source.uid.to_string(), source.kind.clone());
         if !options.is_paced() {

@@ -18,10 +18,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use weir_connector_api::Registry;
 use weir_core::Value;
 use weir_expr::Functions;
 use weir_graph::{Catalog, JobPlan, SubmittedJob};
-use weir_operator_api::Registry;
 use weir_worker::TaskError;
 
 use self::clock::TestClock;

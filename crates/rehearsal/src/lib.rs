@@ -3,7 +3,7 @@
 //! rows of a test instead.
 //!
 //! It starts no process and links no connector. What it needs of one is in
-//! [`weir_operator_api::rehearsal`].
+//! [`weir_connector_api::rehearsal`].
 
 mod capture;
 mod diff;
@@ -29,7 +29,7 @@ mod verdict_tests;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use weir_operator_api::Registry;
+use weir_connector_api::Registry;
 
 pub use rehearsal::Rehearsal;
 pub use report::{

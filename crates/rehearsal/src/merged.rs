@@ -4,10 +4,10 @@
 //! the connector before the batch, with the number of rows to skip from there.
 
 use async_trait::async_trait;
-use weir_core::{Batch, SplitIndex, Value};
-use weir_operator_api::{
+use weir_connector_api::{
     ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
 };
+use weir_core::{Batch, SplitIndex, Value};
 
 use crate::turns::Turns;
 
@@ -39,9 +39,10 @@ impl MergedReader {
             let count = |name| if let Some(Value::Integer(count)) = field(name) { *count } else { 0 };
             let position = field("real").filter(|position| **position != Value::Null).cloned();
             let splits = vec![Split { position, ..split.clone() }];
+            let source = factory.configure_checked(&context.settings)?;
             let mut cursor = SplitCursor {
                 split: split.index,
-                reader: factory.reader(ReaderContext { splits, ..context.clone() }).await?,
+                reader: source.reader(ReaderContext { splits, ..context.clone() }).await?,
                 real_position: None,
                 batch: None,
                 skipped_rows: count("skipped") as usize,

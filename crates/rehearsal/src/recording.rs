@@ -15,13 +15,13 @@ use arrow_ipc::writer::FileWriter;
 use arrow_schema::{FieldRef, SchemaRef};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{ArrivalTimes, Batch, ChangeKind, Provenance, SplitIndex, Value};
-use weir_operator_api::source::FIRST_LANE;
-use weir_operator_api::{
+use weir_connector_api::source::FIRST_LANE;
+use weir_connector_api::{
     BadRecord, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitEvent, SplitPosition,
     SplitStart, Stall,
 };
+use weir_core::batch::CHANGE_COLUMN;
+use weir_core::{ArrivalTimes, Batch, ChangeKind, Provenance, SplitIndex, Value};
 
 use crate::stand_in::unusable;
 use crate::turns::Turns;

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use weir_connector_api::Registry;
 use weir_core::Settings;
 use weir_core::error::report;
 use weir_core::settings::nearest;
@@ -13,7 +14,6 @@ use weir_graph::join::JoinTiming;
 use weir_graph::plan::PlannedRole;
 use weir_graph::topology::ALL_DEAD_LETTERS;
 use weir_graph::{Catalog, JobPlan, OperatorKind as Kind, SubmittedJob, SubmittedOperator};
-use weir_operator_api::Registry;
 
 use crate::input::FixedSource;
 use crate::sinks::{REFUSED, Side, Sink};

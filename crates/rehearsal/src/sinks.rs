@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::SchemaRef;
+use weir_connector_api::rehearsal::{Scratch, ScratchContext};
+use weir_connector_api::{Registry, SourceEvent};
 use weir_core::{Changes, Settings, Value};
 use weir_graph::PlannedOperator;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
-use weir_operator_api::{Registry, SourceEvent};
 
 use crate::capture::{self, Part};
 use crate::diff::Method;
@@ -66,9 +66,7 @@ impl Sink {
         registry: &Registry,
         options: &Options,
     ) -> Sink {
-        let factory = registry.sink(&planned.kind);
-        let described =
-            factory.and_then(|of| of.describe(&Settings::new("", &planned.settings), &planned.output));
+        let described = registry.describe_sink(&planned.kind, &planned.settings, &planned.output);
         let mut sink = Sink {
             planned: planned.clone(),
             analysis,
@@ -131,11 +129,11 @@ impl Sink {
         registry: &Registry,
     ) -> Result<(Scratch, SchemaRef), String> {
         let PlannedOperator { kind, settings, output: input, .. } = &self.planned;
-        let factory = registry.sink(kind).ok_or("its kind is unknown")?;
-        let mut scratch = factory.scratch(ScratchContext { settings, input, name, directory })?;
+        let sink = registry.configured_sink(kind, settings).map_err(|error| error.message)?;
+        let mut scratch = sink.scratch(ScratchContext { settings, input, name, directory })?;
         let source = registry.source(scratch.source).ok_or("no source can read its rows back")?;
         let settings = Settings::new("", &scratch.source_settings);
-        let described = source.describe(&settings);
+        let described = source.configure(&settings).map(|source| source.describe());
         let problems = settings.finish();
         weir_core::settings::remove_unknown_fields(&mut scratch.source_settings, problems)
             .map_err(|problem| format!("its rows cannot be read back ({problem})"))?;
@@ -174,7 +172,7 @@ impl Sink {
                 output.refused += resource.rejected_rows().await?;
             }
             let (uid, settings) = (&self.planned.uid, &scratch.source_settings);
-            let splits = match source.enumerate(uid, settings, 1).await {
+            let splits = match source.configure_checked(settings)?.enumerate(1).await {
                 // A sink without rows may create nothing.
                 Err(error) if error.code == "file-not-found" => continue,
                 Err(_) if scratch.resource.is_none() && is_empty(&output.directory.join("scratch"))? => {

@@ -1,7 +1,6 @@
 //! The source that stands in for the user's: it reads the fixed input at a pace, and keeps completed
 //! checkpoints from the real connector. The readers of a run signal through files in its directory.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,12 +8,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use weir_core::{CheckpointId, Clock, OperatorUid, Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::{
-    ReaderContext, Registry, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::{
+    ReaderContext, Registry, Result, Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
     SplitStart, Stall,
 };
+use weir_core::{CheckpointId, Clock, Settings, SplitIndex};
 
 use crate::input::Manifest;
 use crate::merged::MergedReader;
@@ -50,47 +49,44 @@ pub struct Schedule {
 
 pub struct StandInSource(pub Registry);
 
-impl StandInSource {
-    fn real(&self, settings: &Settings<'_>) -> Option<&Arc<dyn SourceFactory>> {
-        self.0.source(&stand_in::real_kind(settings))
-    }
-}
-
-#[async_trait]
 impl SourceFactory for StandInSource {
     fn kind(&self) -> &'static str {
         KIND
     }
 
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        let real = Arc::clone(self.0.source(&stand_in::real_kind(settings))?);
+        let properties = real.configure(settings)?.describe();
+        Some(Box::new(ConfiguredStandIn { real, properties, schedule: stand_in::own(settings) }))
+    }
+}
+
+struct ConfiguredStandIn {
+    real: Arc<dyn SourceFactory>,
+    /// Those of the real source.
+    properties: SourceProperties,
+    schedule: Result<Schedule>,
+}
+
+#[async_trait]
+impl Source for ConfiguredStandIn {
     /// An endless source is still described so: the planner derives no TTL for one that ends.
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        self.real(settings)?.describe(settings)
+    fn describe(&self) -> SourceProperties {
+        SourceProperties {
+            discovery_interval: None,
+            takes_store_keys: false,
+            confirms_caught_up: false,
+            shared_log: None,
+            ..self.properties.clone()
+        }
     }
 
-    fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
-        self.real(settings).is_some_and(|real| real.holds_watermark(settings))
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
+        Ok(Manifest::read(&self.schedule?.input).map_err(unusable)?.splits())
     }
 
-    fn holds_only_for_snapshot(&self, settings: &Settings<'_>) -> bool {
-        self.real(settings).is_some_and(|real| real.holds_only_for_snapshot(settings))
-    }
-
-    fn ignores_parse_errors(&self, settings: &Settings<'_>) -> bool {
-        self.real(settings).is_some_and(|real| real.ignores_parse_errors(settings))
-    }
-
-    async fn enumerate(
-        &self,
-        _uid: &OperatorUid,
-        settings: &BTreeMap<String, Value>,
-        _parallelism: u32,
-    ) -> Result<Vec<Split>> {
-        Ok(Manifest::read(&stand_in::own::<Schedule>(settings)?.input).map_err(unusable)?.splits())
-    }
-
-    async fn reader(&self, mut context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        let mut schedule: Schedule = stand_in::own(&context.settings)?;
-        let real = self.real(&Settings::new("", &context.settings)).cloned();
+    async fn reader(self: Box<Self>, mut context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        let mut schedule = self.schedule?;
         let manifest = Manifest::read(&schedule.input).map_err(unusable)?;
         context.settings = manifest.settings();
         context.batch_rows = context.batch_rows.min(schedule.batch_rows.unwrap_or(usize::MAX));
@@ -99,11 +95,11 @@ impl SourceFactory for StandInSource {
         schedule.ends_when_released &= context.subtask.0 == 0;
         let clock = Arc::clone(&context.clock);
         let splits = context.splits.iter().map(|split| split.index).collect();
-        let real = real.ok_or_else(|| unusable("a source is unknown"))?;
+
         let inner: Box<dyn SourceReader> = match (manifest.recording, manifest.turns) {
             (Some(recording), _) => Box::new(Replay::open(&schedule.input, recording, context)?),
-            (None, Some(turns)) => Box::new(MergedReader::open(real.as_ref(), turns, context).await?),
-            (None, None) => real.reader(context).await?,
+            (None, Some(turns)) => Box::new(MergedReader::open(self.real.as_ref(), turns, context).await?),
+            (None, None) => self.real.configure_checked(&context.settings)?.reader(context).await?,
         };
         let now = clock.monotonic();
         Ok(Box::new(PacedReader {

@@ -1,14 +1,13 @@
 //! The settings of an operator that stands in for a source or sink. It keeps the user's settings, by which
 //! the real connector describes it, so the plan stays the same.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Settings, Value};
 use weir_graph::SubmittedOperator;
-use weir_operator_api::{OperatorError, Result};
 
 const REAL_KIND: &str = "rehearsal.kind";
 const OWN: &str = "rehearsal.settings";
@@ -25,7 +24,7 @@ pub fn real_kind(settings: &Settings<'_>) -> String {
     settings.required_text(REAL_KIND)
 }
 
-pub fn own<T: DeserializeOwned>(settings: &BTreeMap<String, Value>) -> Result<T> {
+pub fn own<T: DeserializeOwned>(settings: &Settings<'_>) -> Result<T> {
     serde_json::from_str(settings.get(OWN).and_then(Value::as_text).unwrap_or_default()).map_err(unusable)
 }
 

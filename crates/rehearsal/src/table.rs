@@ -11,11 +11,11 @@ use arrow_array::types::{Float32Type, Float64Type, Int8Type};
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_ipc::reader::StreamReader;
 use arrow_schema::{DataType, Schema};
+use weir_connector_api::JsonRows;
+use weir_connector_api::json_rows::write_value;
+use weir_connector_api::text::TextColumn;
 use weir_core::ChangeKind;
 use weir_core::batch::{CHANGE_COLUMN, is_changing};
-use weir_operator_api::JsonRows;
-use weir_operator_api::json_rows::write_value;
-use weir_operator_api::text::TextColumn;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::capture::Part;

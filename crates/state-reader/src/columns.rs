@@ -6,11 +6,11 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow_cast::cast;
 use arrow_schema::{DataType, FieldRef, SchemaRef};
+use weir_connector_api::Result;
 use weir_connector_spec::SqlType;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::data_type::map_value;
 use weir_core::widening::is_widening;
-use weir_operator_api::Result;
 use weir_operators::state_view::View;
 
 use crate::snapshot::Snapshot;

@@ -12,9 +12,9 @@ mod tally;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use weir_connector_api::OperatorError;
 use weir_expr::Functions;
 use weir_graph::Catalog;
-use weir_operator_api::OperatorError;
 use weir_state::StateStores;
 
 pub use snapshot::{NOT_FOUND, Snapshot};

@@ -12,9 +12,9 @@ use weir_checkpoint::{
     CheckpointError, CheckpointStore, Manifest, OperatorState, SectionRef, StoreOptions, TableScope,
     TableState,
 };
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_core::random::SplitMix64;
 use weir_graph::{JobPlan, OperatorKind, SubmittedJob};
-use weir_operator_api::{OperatorError, Result, SystemClock};
 use weir_operators::state_view::{self, StoredOperator, View};
 use weir_proto::{convert, v1};
 use weir_state::native::{FILES_SUFFIX, IncomingFiles, LAYERS_SUFFIX, regrouped};

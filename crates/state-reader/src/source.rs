@@ -3,7 +3,6 @@
 
 mod options;
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -12,13 +11,13 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use weir_checkpoint::layout::locate;
 use weir_checkpoint::store::local_directory;
-use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::{DataSet, Places};
-use weir_operator_api::{
-    OperatorError, ReaderContext, Reservation, Result, SourceEvent, SourceFactory, SourceReader, Split,
-    SplitPosition, SplitStart, job_files,
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::{DataSet, Places};
+use weir_connector_api::{
+    OperatorError, ReaderContext, Reservation, Result, Source, SourceEvent, SourceFactory, SourceReader,
+    Split, SplitPosition, SplitStart, job_files,
 };
+use weir_core::{Batch, Clock, Settings, SplitIndex, Value};
 use weir_operators::state_view::View;
 use weir_s3::S3Environment;
 use weir_s3::address::is_bucket;
@@ -59,14 +58,18 @@ struct Table {
     splits: Vec<Split>,
 }
 
-impl SavepointSource {
-    async fn open(&self, uid: &OperatorUid, settings: &BTreeMap<String, Value>) -> Result<Table> {
-        let options = Options::read(&Settings::new(uid.as_str(), settings));
-        let options = options.ok_or_else(|| OperatorError::internal("checked settings cannot be read"))?;
+struct ConfiguredSavepointSource {
+    reader: StateReader,
+    options: Options,
+}
+
+impl ConfiguredSavepointSource {
+    async fn open(self) -> Result<Table> {
+        let Self { reader, options } = self;
         let checked = weir_blocking::spawn(move || check_access(&options).map(|()| options)).await;
         let options =
             checked.map_err(|error| OperatorError::internal("a check broke off").because(error))??;
-        let snapshot = self.0.open(&options.path, &options.s3_keys).await?;
+        let snapshot = reader.open(&options.path, &options.s3_keys).await?;
         let operator = snapshot.operator(&options.operator)?;
         let view = Arc::new(snapshot.view(operator, options.table.as_deref()).await?);
         let mut names = Vec::new();
@@ -87,41 +90,44 @@ impl SavepointSource {
     }
 }
 
-#[async_trait]
 impl SourceFactory for SavepointSource {
     fn kind(&self) -> &'static str {
         SOURCE.name
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(ConfiguredSavepointSource {
+            reader: self.0.clone(),
+            options: Options::read(settings)?,
+        }))
     }
 
     fn places(&self, settings: &Settings<'_>) -> Option<Places> {
         let path = settings.required_text("path");
         Some(Places::of([DataSet::of_path(&path)]).reaching("path", weir_s3::destination_of(&path, settings)))
     }
+}
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        let schema = Options::read(settings)?.schema;
-        Some(SourceProperties { schema, is_bounded: true, can_project: false, parallelism_max: None })
+#[async_trait]
+impl Source for ConfiguredSavepointSource {
+    fn describe(&self) -> SourceProperties {
+        let schema = Arc::clone(&self.options.schema);
+        SourceProperties {
+            takes_store_keys: is_bucket(&self.options.path),
+            ..SourceProperties::new(schema, true)
+        }
     }
 
-    fn takes_store_keys(&self, settings: &Settings<'_>) -> bool {
-        settings.get("path").and_then(Value::as_text).is_some_and(is_bucket)
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
+        Ok(self.open().await?.splits)
     }
 
-    async fn enumerate(
-        &self,
-        uid: &OperatorUid,
-        settings: &BTreeMap<String, Value>,
-        _parallelism: u32,
-    ) -> Result<Vec<Split>> {
-        Ok(self.open(uid, settings).await?.splits)
-    }
-
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         // A job that has read everything must restart also when the checkpoint is gone.
         if context.splits.is_empty() {
             return Ok(Box::new(Nothing));
         }
-        let table = self.open(&context.uid, &context.settings).await?;
+        let table = self.open().await?;
         let mut splits = Vec::new();
         for split in &context.splits {
             let is_known =

@@ -9,7 +9,7 @@ use arrow_array::types::Int64Type;
 use futures::TryStreamExt;
 use serde::Serialize;
 use weir_checkpoint::{CheckpointKind, OperatorState, SeenSections, SubtaskState};
-use weir_operator_api::{JsonRows, OperatorError, Result};
+use weir_connector_api::{JsonRows, OperatorError, Result};
 use weir_operators::state_view::{STATE_BYTES, View};
 use weir_state::row_bytes;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use arrow_array::RecordBatch;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use weir_state::row_codec::RowCodec;
 use weir_state::{StateSpace, StateStores};
 

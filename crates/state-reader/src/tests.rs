@@ -12,10 +12,9 @@ use weir_checkpoint::{
 use weir_core::{
     AttemptNumber, CheckpointId, EventTime, FencingToken, Incarnation, JobId, SubtaskIndex, Value,
 };
-use weir_operator_api::SourceFactory;
 use weir_state::{FrozenTable, StateScope, StateTable, packed};
 use weir_testkit::source_contract::{self, ReadAttempt, SettingsMap};
-use weir_testkit::{Runner, context, micros};
+use weir_testkit::{Runner, TestSource, context, micros};
 
 use crate::source::SavepointSource;
 use crate::{NOT_FOUND, StateReader};
@@ -160,7 +159,7 @@ impl Case {
         for form in [Form::Memory, Form::SpilledRows, Form::Native] {
             let (written, source) = (self.write(form), source());
             let settings = written.settings(table, columns);
-            let splits = source.enumerate(&"s".into(), &settings, 1).await.unwrap();
+            let splits = source.configured(&settings).enumerate(1).await.unwrap();
             let attempts = [1, 2].map(|parallelism| ReadAttempt { parallelism, batch_rows: 1, events: 1 });
             let output = source_contract::check(&source, &settings, splits, None, &attempts).await;
             let mut rows: Vec<String> = output.rows.into_values().flatten().collect();
@@ -294,7 +293,7 @@ async fn refusals_list_what_exists() {
     for (name, value, expected) in cases {
         let mut settings = written.settings("left", "k STRING");
         settings.insert(name.to_owned(), value);
-        let error = source().enumerate(&"s".into(), &settings, 1).await.unwrap_err();
+        let error = source().configured(&settings).enumerate(1).await.unwrap_err();
         assert!(error.message.contains(expected), "{error}");
     }
 }
@@ -303,7 +302,7 @@ async fn refusals_list_what_exists() {
 async fn source_stops_when_its_state_is_exchanged_or_deleted() {
     let (written, source) = (JOIN.write(Form::Native), source());
     let (left, right) = (written.settings("left", "k STRING"), written.settings("right", "id STRING"));
-    let splits = source.enumerate(&"s".into(), &left, 1).await.unwrap();
+    let splits = source.configured(&left).enumerate(1).await.unwrap();
     let exchanged = source.reader(source_contract::context(&right, splits.clone(), 1, 1)).await;
     assert!(exchanged.is_err_and(|error| error.message.contains("is given other state")));
     let mut reader = source.reader(source_contract::context(&left, splits, 1, 1)).await.unwrap();

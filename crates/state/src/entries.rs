@@ -15,10 +15,10 @@ use arrow_array::{ArrayRef, BinaryArray, RecordBatch, UInt32Array};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::take::take_arrays;
 use weir_core::key_hash::hash_columns;
+use weir_core::key_hash::one_pattern_per_number;
 
 use crate::disk_rows::RowFormat;
 use crate::disk_rows::keys::{read_bytes, write_bytes};
-use crate::key_store::one_pattern_per_number;
 use crate::keyed::KeyedAccess;
 use crate::layout::{Column, Layout, StateRows, group_of};
 use crate::{FrozenTable, KeyIds, KeyedContext, KeyedState, Result, StepSizes, steps};

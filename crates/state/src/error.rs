@@ -1,7 +1,7 @@
-//! Why state cannot be kept, read or restored. `weir-operator-api` says whose fault each error is, and what
-//! follows from it.
+//! Why state cannot be kept, read or restored.
 
 use arrow_schema::ArrowError;
+use weir_core::OperatorError;
 use weir_core::key_hash::NotAKey;
 
 use crate::StateStoreError;
@@ -69,3 +69,41 @@ impl StateError {
 
 /// Result of keyed state.
 pub type Result<T> = std::result::Result<T, StateError>;
+
+/// Says whose fault the error is, and what follows from it.
+impl From<StateError> for OperatorError {
+    fn from(error: StateError) -> Self {
+        match error {
+            StateError::Incompatible { message, cause } => {
+                let error = OperatorError::user("state-incompatible", message);
+                OperatorError { source: cause.map(Into::into), ..error }
+            }
+            StateError::Store(error) => error.into(),
+            StateError::Arrow(error) => error.into(),
+            StateError::NotAKey(error) => error.into(),
+            StateError::Other(error) => match error.downcast::<OperatorError>() {
+                Ok(error) => *error,
+                Err(error) => OperatorError::internal("state cannot be read").because(error),
+            },
+            StateError::Damaged { .. } | StateError::Lost => {
+                OperatorError::external("state-store", error.to_string())
+            }
+            StateError::Undeletable | StateError::KeyTwice | StateError::BrokenOff => {
+                OperatorError::internal(error.to_string())
+            }
+        }
+    }
+}
+
+/// The disk for state may have room again after a restart, or on another worker.
+impl From<StateStoreError> for OperatorError {
+    fn from(error: StateStoreError) -> Self {
+        if error.is_unsupported() {
+            let message = "state must go to disk, and this worker was built without RocksDB; raise its \
+                           --memory, or build it with the feature 'rocksdb'";
+            return OperatorError::user("state-store", message);
+        }
+        OperatorError::external("state-store", "state does not fit memory and cannot be kept on disk")
+            .because(error)
+    }
+}

@@ -9,6 +9,7 @@ use arrow_array::{Array, ArrayRef, GenericByteArray, PrimitiveArray, StringViewA
 use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, DataType, TimeUnit};
+use weir_core::key_hash::one_pattern_per_number;
 
 /// Applies a macro to the Arrow type of every key type that fits a word and compares like it.
 macro_rules! with_word_type {
@@ -338,23 +339,6 @@ impl EncodedKeys {
     pub(crate) fn write(&self, ids: &[u32]) -> Result<Vec<ArrayRef>, ArrowError> {
         let parser = self.converter.parser();
         self.converter.convert_rows(ids.iter().map(|id| parser.parse(self.bytes.get(*id))))
-    }
-}
-
-/// `-0.0` becomes `0.0`, and every NaN the same NaN, as in the key hash.
-pub(crate) fn one_pattern_per_number(column: &ArrayRef) -> ArrayRef {
-    match column.data_type() {
-        DataType::Float32 => Arc::new(
-            column
-                .as_primitive::<Float32Type>()
-                .unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value + 0.0 }),
-        ),
-        DataType::Float64 => Arc::new(
-            column
-                .as_primitive::<Float64Type>()
-                .unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value + 0.0 }),
-        ),
-        _ => column.clone(),
     }
 }
 

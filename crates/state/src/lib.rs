@@ -19,7 +19,6 @@
 //! Operators use this crate. It must not know checkpoints, object stores or operators. Tables are cut by key
 //! group: the group of every entry follows from its hash.
 
-pub mod budget;
 pub mod byte_column;
 pub mod entries;
 pub mod expiry;
@@ -55,9 +54,6 @@ mod sizes;
 mod undo_log;
 mod word_rows;
 
-pub use budget::{
-    BufferShare, CopiedBytes, CopiedShare, FrozenShare, MemoryBudget, MemoryShare, Reservation,
-};
 pub use byte_column::ByteColumn;
 pub use byte_slices::ByteSlices;
 pub use disk_rows::keys::SortCodec;
@@ -79,4 +75,7 @@ pub use sorted_lists::SortedLists;
 pub use state_table::{FrozenPiece, FrozenTable, Offer, StateScope, StateTable};
 pub use store::{DiskAccount, StateSpace, StateStoreError, StateStores};
 pub use undo_log::RollbackPoint;
+pub use weir_core::memory_budget::{
+    BufferShare, CopiedBytes, CopiedShare, FrozenShare, MemoryBudget, MemoryShare, Reservation,
+};
 pub use word_rows::WordRows;

@@ -271,7 +271,7 @@ impl<M: Send + 'static> SharedMemory<M> {
     /// Bytes of the copies that writers have not taken yet.
     pub(crate) fn waiting_bytes(&self) -> usize {
         let of = |reader: &Reader<M>| {
-            reader.copies.waiting.lock().iter().map(|copy| copy.share.bytes).sum::<usize>()
+            reader.copies.waiting.lock().iter().map(|copy| copy.share.bytes()).sum::<usize>()
         };
         self.own.as_ref().expect(ACQUIRED).readers.iter().map(of).sum()
     }

@@ -5,41 +5,16 @@
 
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
-use arrow_schema::{ArrowError, DataType, Field, Schema};
+use arrow_array::RecordBatch;
 use parking_lot::Mutex;
+use weir_core::row_table::RowTable;
+pub use weir_core::row_table::{KEY_GROUP_COLUMN, StateScope};
 
 use crate::native::{LayerRows, NativeForm};
 use crate::{Generation, RollbackPoint};
 
-/// Name of the first column of every keyed table: the key group of the row, UInt32, not null.
-pub const KEY_GROUP_COLUMN: &str = "key_group";
-
-/// Which subtask gets which rows of a table when a job is restored.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum StateScope {
-    /// The subtask that owns the row's key group; the first column is [`KEY_GROUP_COLUMN`].
-    Keyed,
-    /// Every subtask gets the rows of all subtasks and takes its own (state of splits). An operator gets
-    /// equal tables of several subtasks only once.
-    Shared,
-}
-
 /// Rows of one state of one operator subtask.
-#[derive(Clone, Debug)]
-pub struct StateTable {
-    /// Unique in the operator: lower case, digits and `-`.
-    pub name: String,
-    /// Version of the meaning of the columns. An operator reads all versions up to its own.
-    pub version: u32,
-    /// Which subtask gets which rows.
-    pub scope: StateScope,
-    /// The rows, in no order. All batches have the same columns. The metadata of their schemas may differ,
-    /// and holds for the rows of that batch only.
-    pub batches: Vec<RecordBatch>,
-    /// In a restore: what stands for some rows. If the operator does not take them, they follow.
-    pub offered: Option<Offer>,
-}
+pub type StateTable = RowTable<Offer>;
 
 /// What a table may take in the place of rows of its checkpoint. Clones are the same offer.
 #[derive(Clone, Debug)]
@@ -60,53 +35,6 @@ impl Offer {
             Offer::Table(point) => point.is_taken(),
             Offer::Layer(rows) => rows.is_taken(),
         }
-    }
-}
-
-impl StateTable {
-    /// A table of these batches.
-    pub fn new(name: impl Into<String>, version: u32, scope: StateScope, batches: Vec<RecordBatch>) -> Self {
-        StateTable { name: name.into(), version, scope, batches, offered: None }
-    }
-
-    /// A keyed table with one batch: the key groups in front of these columns.
-    ///
-    /// **Shapes**: one key group per row of the columns.
-    /// **Errors**: columns of different lengths.
-    pub fn keyed(
-        name: &str,
-        version: u32,
-        key_groups: Vec<u32>,
-        columns: Vec<(&str, ArrayRef)>,
-    ) -> Result<StateTable, ArrowError> {
-        let mut fields = vec![Field::new(KEY_GROUP_COLUMN, DataType::UInt32, false)];
-        let mut arrays: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(key_groups))];
-        for (column, array) in columns {
-            fields.push(Field::new(column, array.data_type().clone(), true));
-            arrays.push(array);
-        }
-        let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?;
-        Ok(StateTable::new(name, version, StateScope::Keyed, vec![batch]))
-    }
-
-    /// A shared table with one batch.
-    ///
-    /// **Errors**: columns of different lengths.
-    pub fn shared(
-        name: &str,
-        version: u32,
-        columns: Vec<(&str, ArrayRef)>,
-    ) -> Result<StateTable, ArrowError> {
-        let fields =
-            columns.iter().map(|(column, array)| Field::new(*column, array.data_type().clone(), true));
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let batch = RecordBatch::try_new(schema, columns.into_iter().map(|(_, array)| array).collect())?;
-        Ok(StateTable::new(name, version, StateScope::Shared, vec![batch]))
-    }
-
-    /// How many rows there are.
-    pub fn num_rows(&self) -> usize {
-        self.batches.iter().map(RecordBatch::num_rows).sum()
     }
 }
 
@@ -244,9 +172,9 @@ impl FrozenPiece {
     }
 }
 
-impl From<StateTable> for FrozenTable {
-    fn from(table: StateTable) -> Self {
-        let StateTable { name, version, scope, batches, .. } = table;
+impl<O> From<RowTable<O>> for FrozenTable {
+    fn from(table: RowTable<O>) -> Self {
+        let RowTable { name, version, scope, batches, .. } = table;
         FrozenTable { name, version, scope, pieces: batches.into_iter().map(FrozenPiece::Ready).collect() }
     }
 }

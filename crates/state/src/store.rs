@@ -399,3 +399,19 @@ impl StateSpace {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_for_a_slow_checkpoint_pause_their_own_job() {
+        let stores = StateStores::in_memory();
+        let budget = MemoryBudget::with_copies(100 << 20, stores.copied_bytes());
+        let [slow, neighbour] = [1, 2].map(|job| budget.of_job(weir_core::JobId(job)));
+        let mut task = neighbour.share();
+        task.set(45 << 20);
+        let _copy = stores.with_budget(Arc::clone(&slow)).copied_bytes().add(70 << 20);
+        assert!(slow.pause().is_some() && neighbour.pause().is_none());
+    }
+}

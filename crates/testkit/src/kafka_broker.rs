@@ -22,8 +22,8 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use tempfile::TempDir;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 
 use crate::kafka_proxy::KafkaProxy;
 

@@ -18,9 +18,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
+use weir_connector_api::SystemClock;
 use weir_core::random::SplitMix64;
 use weir_core::{Clock, Random};
-use weir_operator_api::SystemClock;
 
 /// Longest request or answer.
 const FRAME_BYTES_MAX: usize = 64 << 20;

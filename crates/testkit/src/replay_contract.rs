@@ -1,9 +1,10 @@
 //! Runs a source as the jobs of a rebuild do, and checks the contract of its `Replay` on the way.
 
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{Result, SourceEvent, SourceFactory, SourceReader, Split};
 use weir_core::{OperatorUid, Settings, SplitIndex};
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{Result, SourceEvent, SourceFactory, SourceReader, Split};
 
+use crate::TestSource;
 use crate::source_contract::{SettingsMap, context, lines, poll_once};
 
 /// One source through several jobs, each of which starts from the checkpoint of the one before.
@@ -116,10 +117,10 @@ impl<'f> SourceRun<'f> {
     async fn open(&mut self, settings: &SettingsMap) -> Result<Box<dyn SourceReader>> {
         let mut found = Vec::new();
         if !std::mem::replace(&mut self.has_started, true) {
-            found = self.factory.enumerate(&self.uid, settings, 2).await?;
-        } else if self.factory.discovery_interval(&self.uid, settings).is_some() {
+            found = self.factory.configured(settings).enumerate(2).await?;
+        } else if self.factory.configured(settings).describe().discovery_interval.is_some() {
             let known = self.splits.iter().map(|saved| saved.split.description.clone()).collect();
-            let descriptions = self.factory.discover(&self.uid, settings, known).await?;
+            let descriptions = self.factory.configured(settings).discover(known).await?;
             let split =
                 |(index, description)| Split { index: SplitIndex(index), description, position: None };
             found.extend((self.splits.len() as u32..).zip(descriptions).map(split));

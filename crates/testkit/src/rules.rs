@@ -15,10 +15,10 @@ mod source;
 use std::time::Duration;
 
 use arrow_schema::{Schema, SchemaRef};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::RetryHint;
 use weir_core::batch::change_field;
 use weir_core::error::report;
-use weir_operator_api::{OperatorError, Result};
 
 pub use sink::SinkCheck;
 pub use source::SourceCheck;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 
 /// As in `scripts/services`.
 const VERSITYGW_VERSION: &str = "1.8.0";

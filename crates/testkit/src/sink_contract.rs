@@ -8,20 +8,21 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use proptest::prelude::*;
-use weir_core::{
-    AttemptNumber, Batch, CheckpointId, FencingToken, Incarnation, JobId, KeyGroup, KeyGroupRange,
-    SubtaskIndex,
-};
-use weir_operator_api::committers::Committers;
-use weir_operator_api::division::{Division, Share};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::target::TARGET_TABLE;
-use weir_operator_api::{
+use weir_connector_api::committers::Committers;
+use weir_connector_api::division::{Division, Share, Shares};
+use weir_connector_api::sink::Lull;
+use weir_connector_api::target::TARGET_TABLE;
+use weir_connector_api::{
     CommitContext, CommitControl, Committable, CommittedCut, Gauges, MemoryBudget, PinnedOutput,
     PreparedItem, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkLeftovers,
     SinkReport, SinkState, SinkWriter,
 };
+use weir_core::{
+    AttemptNumber, Batch, CheckpointId, FencingToken, Incarnation, JobId, KeyGroup, KeyGroupRange,
+    SubtaskIndex,
+};
 
+use crate::TestSink;
 use crate::source_contract::SettingsMap;
 use crate::{FakeClock, MemoryLog};
 
@@ -107,10 +108,14 @@ pub fn batch(rows: &[i64]) -> Batch {
 }
 
 /// What each subtask restores of these states, as in a job. Keyed tables are not cut.
-pub fn divided(factory: &dyn SinkFactory, states: &[SinkState], parallelism: u32) -> Vec<Vec<SinkState>> {
+pub fn divided(
+    divide: impl FnOnce(&Division<'_>) -> Option<Shares>,
+    states: &[SinkState],
+    parallelism: u32,
+) -> Vec<Vec<SinkState>> {
     let division = Some(Division::new(states, parallelism, KEY_GROUPS));
     let division = division.filter(|_| parallelism > 1 && !states.is_empty());
-    let Some(shares) = division.and_then(|division| factory.divide_state(&division)) else {
+    let Some(shares) = division.and_then(|division| divide(&division)) else {
         return vec![states.to_vec(); parallelism as usize];
     };
     let has_target = |state: &&SinkState| state.tables.iter().any(|table| table.name == TARGET_TABLE);
@@ -119,7 +124,7 @@ pub fn divided(factory: &dyn SinkFactory, states: &[SinkState], parallelism: u32
         let share = shares.iter().find(|share| share.subtask == state.subtask);
         let mut tables = state.tables.clone();
         tables.retain(|table| {
-            table.scope == weir_operator_api::StateScope::Keyed
+            table.scope == weir_connector_api::StateScope::Keyed
                 || share.is_some_and(|share| share.has_tables)
                 || (table.name == TARGET_TABLE && first_target == Some(state.subtask))
         });
@@ -265,7 +270,7 @@ impl<'a> SinkHarness<'a> {
         let reader = weir_core::Settings::new("out", &settings);
         let properties = factory.describe(&reader, &schema()).expect("the settings are right");
         assert_eq!(reader.finish(), []);
-        if let Some(slots) = factory.slots(&settings) {
+        if let Some(slots) = factory.configured(&settings).slots() {
             assert!(properties.parallelism_max.is_some_and(|most| most <= slots), "each subtask has a slot");
         }
         SinkHarness {
@@ -296,7 +301,11 @@ impl<'a> SinkHarness<'a> {
         self.attempt += 1;
         self.fence().await;
         let parallelism = parallelism.min(self.parallelism_max);
-        let states = divided(self.factory, &self.states, parallelism as u32);
+        let states = divided(
+            |division| self.factory.configured(&self.settings).divide_state(division),
+            &self.states,
+            parallelism as u32,
+        );
         for (subtask, restored) in states.into_iter().enumerate() {
             let context = SinkContext {
                 job: self.job,
@@ -401,7 +410,7 @@ impl<'a> SinkHarness<'a> {
         most: usize,
     ) -> Result<()> {
         let CompletedCut { cut, output, .. } = completed;
-        let Some(slots) = self.factory.slots(&self.settings) else {
+        let Some(slots) = self.factory.configured(&self.settings).slots() else {
             let some = output.iter().take(most).cloned().collect();
             let context = self.commit_context(self.attempt, None, control);
             return self.committers.order(self.factory, context, Some((cut, some))).await;
@@ -434,7 +443,7 @@ impl<'a> SinkHarness<'a> {
 
     /// Shuts older attempts out of all sink slots.
     pub async fn try_fence(&self) -> Result<()> {
-        for slot in 0..self.factory.slots(&self.settings).unwrap_or(0) {
+        for slot in 0..self.factory.configured(&self.settings).slots().unwrap_or(0) {
             let control = CommitControl::default();
             let context = self.commit_context(self.attempt, Some(SubtaskIndex(slot)), &control);
             self.committers.order(self.factory, context, None).await?;
@@ -462,7 +471,7 @@ impl<'a> SinkHarness<'a> {
     async fn zombie_publishes(&self) {
         let cuts = self.completed.front().into_iter().chain(self.published.last());
         for (cut, slot) in cuts.flat_map(|cut| cut.output.iter().map(move |output| (cut, output.subtask))) {
-            if self.factory.slots(&self.settings).is_some() && self.attempt > 1 {
+            if self.factory.configured(&self.settings).slots().is_some() && self.attempt > 1 {
                 let output = cut.output.iter().filter(|output| output.subtask == slot).cloned().collect();
                 let control = CommitControl::default();
                 let mut zombie = self.committer_of(self.attempt - 1, Some(slot), &control).await;
@@ -482,7 +491,7 @@ impl<'a> SinkHarness<'a> {
                     writer.abort().await;
                 }
                 // Output that was written ahead is removed with the checkpoints.
-                if self.factory.slots(&self.settings).is_none() {
+                if self.factory.configured(&self.settings).slots().is_none() {
                     self.committer().await.discard(lost).await.expect("discards");
                 }
             }
@@ -618,7 +627,7 @@ impl<'a> SinkHarness<'a> {
         let waiting = self.completed.iter().flat_map(|completed| &completed.output);
         let committables = waiting.chain(&self.unconfirmed).cloned().collect();
         let pin = self.pin(self.checkpoint, committables, &states);
-        if self.factory.has_hidden_output() {
+        if self.factory.commit_rules().has_hidden_output {
             self.committer().await.pin(pin.clone()).await.expect("pins");
         }
         let rows = self.covered.iter().chain(&self.uncovered).copied().collect();
@@ -659,7 +668,7 @@ impl<'a> SinkHarness<'a> {
 
     /// It is durable that all output is published.
     pub async fn sweep_finished(&self) {
-        if self.factory.has_hidden_output() {
+        if self.factory.commit_rules().has_hidden_output {
             let leftovers =
                 SinkLeftovers { job: self.job, sink: "out".into(), last: None, keeps_last: false };
             self.committer().await.sweep(leftovers).await.expect("sweeps");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use weir_operator_api::{OutputPiece, Result, WriteAheadLog};
+use weir_connector_api::{OutputPiece, Result, WriteAheadLog};
 
 /// Keeps the bytes of each piece until its handle is dropped.
 #[derive(Clone, Copy, Debug, Default)]

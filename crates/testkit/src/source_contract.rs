@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
-use weir_core::{Clock, SplitIndex, SubtaskIndex, Value};
-use weir_operator_api::{
+use weir_connector_api::{
     BadRecord, Gauges, MemoryBudget, ReaderContext, Result, SinkFactory, SourceEvent, SourceFactory,
     SourceReader, Split, SplitPosition,
 };
+use weir_core::{Clock, SplitIndex, SubtaskIndex, Value};
 
+use crate::TestSink;
+use crate::TestSource;
 /// Settings of a source.
 pub type SettingsMap = BTreeMap<String, Value>;
 
@@ -123,6 +125,7 @@ pub fn context(
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(SleepClock::default()),
         gauges: Gauges::default(),
+        log_seat: None,
     }
 }
 
@@ -136,7 +139,7 @@ pub async fn read_target(
     let target = sink.keyed_target(settings, input).expect("the sink is keyed");
     let reading = target.reading.expect("its target can be read");
     assert_eq!(reading.source, source.kind());
-    let splits = source.enumerate(&"source".into(), &reading.settings, 1).await.expect("it lists its splits");
+    let splits = source.configured(&reading.settings).enumerate(1).await.expect("it lists its splits");
     let count = splits.len();
     let mut reader = source.reader(context(&reading.settings, splits, count, 100)).await.expect("it opens");
     let mut output = SourceOutput::default();

@@ -10,9 +10,9 @@ use anyhow::{Context, anyhow};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use weir_client::connection::{self as client, Client};
+use weir_connector_api::SystemClock;
 use weir_coordinator::{AtShutdown, CoordinatorConfig, MetricsRender};
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_worker::WorkerConfig;
 
 use crate::Engine;

@@ -6,14 +6,14 @@
 /// A factory checks settings in the coordinator, and makes the readers, writers or tables on the workers.
 /// [`EngineBuilder`](crate::EngineBuilder) registers it.
 pub mod api {
-    pub use weir_operator_api::{
+    pub use weir_connector_api::{
         BackgroundDelivery, BadRecord, CommitContext, CommitControl, CommitLease, Committable, CommittedCut,
         Gauges, MemoryBudget, OperatorError, OutputPiece, PinnedOutput, PreparedItem, PreparedOutput,
-        ReaderContext, Registry, Reservation, Result, RetiredReader, SinkCommitter, SinkContext, SinkCut,
-        SinkFactory, SinkLeftovers, SinkReport, SinkState, SinkWriter, SourceEvent, SourceFactory,
-        SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall, StateScope, StateTable,
-        WriteAheadLog, connector, division, lookup, places, promotion, reconcile, rehearsal, replay,
-        shared_log, sink, source,
+        ReaderContext, Registry, Reservation, Result, RetiredReader, SettingsMap, Sink, SinkCommitter,
+        SinkContext, SinkCut, SinkFactory, SinkLeftovers, SinkReport, SinkState, SinkWriter, Source,
+        SourceEvent, SourceFactory, SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall,
+        StateScope, StateTable, WriteAheadLog, connector, division, lookup, places, promotion, reconcile,
+        rehearsal, replay, shared_log, sink, source,
     };
 }
 

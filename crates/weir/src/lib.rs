@@ -24,6 +24,8 @@ use std::sync::Arc;
 
 pub use arrow;
 use tokio_util::sync::CancellationToken;
+use weir_connector_api::lookup::LookupFactory;
+use weir_connector_api::{Registry, SinkFactory, SourceFactory};
 #[doc(hidden)]
 pub use weir_connector_kit::secret;
 use weir_coordinator::{
@@ -35,9 +37,7 @@ pub use weir_expr::{Function, FunctionError, Functions, NullHandling};
 pub use weir_gateway as gateway;
 use weir_gateway::{Exposure, GatewayConfig};
 pub use weir_graph::{SubmittedJob, document};
-use weir_operator_api::lookup::LookupFactory;
-use weir_operator_api::process::ProcessFactory;
-use weir_operator_api::{Registry, SinkFactory, SourceFactory};
+use weir_operators::process::FunctionFactory;
 pub use weir_operators::user_aggregate::AggregateFunction;
 use weir_proto::net::Network;
 use weir_sql::Session;
@@ -218,7 +218,7 @@ impl Engine {
             hosts: Vec::new(),
             catalog: Arc::new(self.catalog()),
             session: self.session(),
-            clock: Arc::new(weir_operator_api::SystemClock::default()),
+            clock: Arc::new(weir_connector_api::SystemClock::default()),
         }
     }
 
@@ -244,7 +244,7 @@ impl Engine {
 pub struct EngineBuilder {
     registry: Registry,
     functions: Result<Functions, FunctionError>,
-    processes: Vec<(String, u32, Arc<dyn ProcessFactory>)>,
+    processes: Vec<(String, u32, Arc<FunctionFactory>)>,
 }
 
 impl EngineBuilder {

@@ -11,12 +11,12 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_core::{Batch, FencingToken, Incarnation, Settings, SubtaskIndex, Value};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::{
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::{
     BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PreparedItem, PreparedOutput, Result,
-    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter, WriteAheadLog,
+    Sink, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter, WriteAheadLog,
 };
+use weir_core::{Batch, FencingToken, Incarnation, Settings, SubtaskIndex, Value};
 
 use crate::external::{System, request};
 use crate::invariants::{Invariant, OpenWriter};
@@ -146,29 +146,35 @@ impl Producer {
 /// Writes rows of BIGINT columns to the broker.
 pub struct TopicSink;
 
-#[async_trait]
 impl SinkFactory for TopicSink {
     fn kind(&self) -> &'static str {
         "topic_sink"
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(TopicSink))
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for TopicSink {
     fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
         Some(SinkProperties { parallelism_max: Some(PARALLELISM_MAX), ..SinkProperties::default() })
     }
 
-    fn slots(&self, _: &BTreeMap<String, Value>) -> Option<u32> {
+    fn slots(&self) -> Option<u32> {
         Some(PARALLELISM_MAX)
     }
 
-    fn restarts_by_subtask(&self) -> bool {
-        true
-    }
-
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(Writer { _open: OpenWriter::new(&context), log: context.log, rows: String::new() }))
     }
 
-    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Ok(Box::new(Committer(context)))
     }
 }

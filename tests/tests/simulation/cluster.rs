@@ -14,10 +14,10 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
+use weir_connector_api::Registry;
 use weir_coordinator::{Coordinator, CoordinatorConfig, Replication};
 use weir_core::fail_point::{self, FailPointAction};
 use weir_core::planted;
-use weir_operator_api::Registry;
 use weir_worker::{Simulated, WorkerConfig};
 
 use crate::broker::TopicSink;

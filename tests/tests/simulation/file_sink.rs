@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_core::{Batch, JobId, Settings, Value};
-use weir_operator_api::connector::{OutputLocation, SinkProperties};
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::sink::{PreparedOutput, SinkCommitter, SinkCut, SinkReport};
-use weir_operator_api::{
-    BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PinnedOutput, SinkContext,
+use weir_connector_api::connector::{CommitRules, OutputLocation, SinkProperties};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::sink::{PreparedOutput, SinkCommitter, SinkCut, SinkReport};
+use weir_connector_api::{
+    BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PinnedOutput, Sink, SinkContext,
     SinkFactory, SinkLeftovers, SinkState, SinkWriter,
 };
+use weir_core::{Batch, JobId, Settings};
 
 use crate::golden;
 use crate::invariants::{Invariant, OpenWriter};
@@ -72,51 +72,55 @@ pub struct FileSink {
     pub inner: Arc<dyn SinkFactory>,
 }
 
-#[async_trait]
 impl SinkFactory for FileSink {
     fn kind(&self) -> &'static str {
         self.inner.kind()
     }
 
-    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        self.inner.describe(settings, input)
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(ConfiguredFileSink { inner: self.inner.configure(settings)? }))
     }
 
-    fn restarts_by_subtask(&self) -> bool {
-        self.inner.restarts_by_subtask()
+    fn commit_rules(&self) -> CommitRules {
+        self.inner.commit_rules()
+    }
+}
+
+struct ConfiguredFileSink {
+    inner: Box<dyn Sink>,
+}
+
+#[async_trait]
+impl Sink for ConfiguredFileSink {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        self.inner.describe(settings, input)
     }
 
     fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
         self.inner.divide_state(division)
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
         let open = OpenWriter::new(&context);
         Ok(Box::new(Writer { inner: self.inner.writer(context).await?, _open: open }))
     }
 
-    fn has_hidden_output(&self) -> bool {
-        self.inner.has_hidden_output()
+    fn check_restore(&self, input: &Schema, restored: &[SinkState]) -> Result<(), OperatorError> {
+        self.inner.check_restore(input, restored)
     }
 
-    fn check_restore(
-        &self,
-        settings: &BTreeMap<String, Value>,
-        input: &Schema,
-        restored: &[SinkState],
-    ) -> Result<(), OperatorError> {
-        self.inner.check_restore(settings, input, restored)
+    fn output_location(&self) -> Option<OutputLocation> {
+        self.inner.output_location()
     }
 
-    fn output_location(&self, settings: &BTreeMap<String, Value>) -> Option<OutputLocation> {
-        self.inner.output_location(settings)
+    fn slots(&self) -> Option<u32> {
+        self.inner.slots()
     }
 
-    fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
-        self.inner.slots(settings)
-    }
-
-    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>, OperatorError> {
+    async fn committer(
+        self: Box<Self>,
+        context: CommitContext,
+    ) -> Result<Box<dyn SinkCommitter>, OperatorError> {
         Ok(Box::new(Committer { inner: self.inner.committer(context.clone()).await?, context }))
     }
 }

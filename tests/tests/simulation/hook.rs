@@ -9,13 +9,13 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_core::{Batch, Clock, Settings, Value};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::sink::BackgroundDelivery;
-use weir_operator_api::{
-    BadRecord, CommitContext, Committable, CommittedCut, PreparedOutput, Result, SinkCommitter, SinkContext,
-    SinkCut, SinkFactory, SinkWriter,
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::sink::BackgroundDelivery;
+use weir_connector_api::{
+    BadRecord, CommitContext, Committable, CommittedCut, PreparedOutput, Result, Sink, SinkCommitter,
+    SinkContext, SinkCut, SinkFactory, SinkWriter,
 };
+use weir_core::{Batch, Clock, Settings, Value};
 
 use crate::invariants::OpenWriter;
 use crate::world::{ms_below, world};
@@ -38,17 +38,23 @@ pub struct Hook {
 /// Delivers the first column, an id.
 pub struct HookSink;
 
-#[async_trait]
 impl SinkFactory for HookSink {
     fn kind(&self) -> &'static str {
         "hook_sink"
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(HookSink))
+    }
+}
+
+#[async_trait]
+impl Sink for HookSink {
     fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
         Some(SinkProperties::default())
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let own =
             context.restored.iter().filter(|old| old.subtask.0 % context.parallelism == context.subtask.0);
         let id =
@@ -58,7 +64,7 @@ impl SinkFactory for HookSink {
         Ok(Box::new(Writer { ids, due_at: Duration::ZERO, clock: context.clock, _open }))
     }
 
-    async fn committer(&self, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Ok(Box::new(HookSink))
     }
 }

@@ -7,10 +7,10 @@ use std::fmt;
 use std::time::Duration;
 
 use weir_checkpoint::{Manifest, OperatorState};
+use weir_connector_api::{CommitContext, CommittedCut, SinkContext};
 use weir_core::{
     CheckpointId, EventTime, FencingToken, Incarnation, JobId, KeyGroup, OperatorUid, SubtaskIndex,
 };
-use weir_operator_api::{CommitContext, CommittedCut, SinkContext};
 
 use crate::golden::{KEYED, WHOLE};
 use crate::meter;

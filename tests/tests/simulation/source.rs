@@ -9,12 +9,12 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
 use weir_checkpoint::Manifest;
-use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{
-    ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{
+    ReaderContext, Result, Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
 };
+use weir_core::{Batch, Clock, Settings, SplitIndex, Value};
 
 use crate::golden::{ROWS, at_ms};
 use crate::scenario::SLOW_TARGET_STRETCH;
@@ -72,28 +72,30 @@ pub fn ids_before(savepoint: &Manifest) -> Vec<i64> {
 /// Reads the rows of the golden jobs.
 pub struct TopicSource;
 
-#[async_trait]
 impl SourceFactory for TopicSource {
     fn kind(&self) -> &'static str {
         "topic_source"
     }
 
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        settings.internal(ROUND);
+        Some(Box::new(TopicSource))
+    }
+
     fn replay(&self) -> Option<&dyn Replay> {
         Some(self)
     }
+}
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        settings.internal(ROUND);
-        Some(SourceProperties {
-            schema: schema(),
-            // Only an endless job can be rewound. It ends all the same, so that it can be judged.
-            is_bounded: !world(|world| world.upgrades.as_ref().is_some_and(|upgrades| upgrades.has_builds)),
-            can_project: false,
-            parallelism_max: None,
-        })
+#[async_trait]
+impl Source for TopicSource {
+    fn describe(&self) -> SourceProperties {
+        // Only an endless job can be rewound. It ends all the same, so that it can be judged.
+        let has_builds = world(|world| world.upgrades.as_ref().is_some_and(|upgrades| upgrades.has_builds));
+        SourceProperties::new(schema(), !has_builds)
     }
 
-    async fn enumerate(&self, _: &OperatorUid, _: &BTreeMap<String, Value>, _: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {
         let split = |index: u32| {
             let description = Value::from([("partition", i64::from(index).into())]);
             Split { index: SplitIndex(index), description, position: None }
@@ -101,7 +103,7 @@ impl SourceFactory for TopicSource {
         Ok((0..PARTITIONS).map(split).collect())
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let speedup = if context.settings.contains_key(ROUND) { ROUND_SPEEDUP } else { 1 };
         let partition = |split: &Split| Partition {
             split: split.index,

@@ -9,15 +9,15 @@ use arrow_array::types::{Int8Type, Int64Type};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
-use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{Batch, ChangeKind, OperatorUid, Settings, SinkInput, SplitIndex, Value};
-use weir_operator_api::connector::{SinkProperties, SourceProperties};
-use weir_operator_api::reconcile::{KeyedTarget, TargetReading};
-use weir_operator_api::{
-    BadRecord, CommitContext, OperatorError, PreparedOutput, ReaderContext, Result, SinkCommitter,
-    SinkContext, SinkCut, SinkFactory, SinkWriter, SourceEvent, SourceFactory, SourceReader, Split,
+use weir_connector_api::connector::{SinkProperties, SourceProperties};
+use weir_connector_api::reconcile::{KeyedTarget, TargetReading};
+use weir_connector_api::{
+    BadRecord, CommitContext, OperatorError, PreparedOutput, ReaderContext, Result, Sink, SinkCommitter,
+    SinkContext, SinkCut, SinkFactory, SinkWriter, Source, SourceEvent, SourceFactory, SourceReader, Split,
     SplitPosition,
 };
+use weir_core::batch::CHANGE_COLUMN;
+use weir_core::{Batch, ChangeKind, Settings, SinkInput, SplitIndex, Value};
 
 use crate::external::{System, request};
 use crate::invariants::{Checked, Invariant, OpenWriter};
@@ -45,12 +45,18 @@ fn no_answer() -> OperatorError {
 /// The factory of both.
 pub struct Table;
 
-#[async_trait]
 impl SinkFactory for Table {
     fn kind(&self) -> &'static str {
         SINK
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(Table))
+    }
+}
+
+#[async_trait]
+impl Sink for Table {
     fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
         let partition_by = Some(vec!["key".to_owned()]);
         Some(SinkProperties { takes: SinkInput::AnyChanges, partition_by, ..SinkProperties::default() })
@@ -61,11 +67,11 @@ impl SinkFactory for Table {
         Some(KeyedTarget { key: vec!["key".to_owned()], reading })
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(Writer { _open: OpenWriter::new(&context) }))
     }
 
-    async fn committer(&self, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Err(OperatorError::internal("it prepares no output"))
     }
 }
@@ -101,26 +107,27 @@ impl SinkWriter for Writer {
     async fn abort(&mut self) {}
 }
 
-#[async_trait]
 impl SourceFactory for Table {
     fn kind(&self) -> &'static str {
         SOURCE
     }
 
-    fn describe(&self, _: &Settings<'_>) -> Option<SourceProperties> {
-        Some(SourceProperties {
-            schema: schema(),
-            is_bounded: true,
-            can_project: false,
-            parallelism_max: None,
-        })
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(Table))
+    }
+}
+
+#[async_trait]
+impl Source for Table {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties::new(schema(), true)
     }
 
-    async fn enumerate(&self, _: &OperatorUid, _: &BTreeMap<String, Value>, _: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {
         Ok(vec![Split { index: SplitIndex(0), description: SOURCE.into(), position: None }])
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let has_split = !context.splits.is_empty();
         let mut events = vec![SourceEvent::EndOfInput];
         if has_split {

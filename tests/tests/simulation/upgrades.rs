@@ -9,12 +9,12 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use tonic::Status;
 use weir_checkpoint::layout::{MANIFEST, locate};
-use weir_core::{Batch, Settings};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::{
-    BadRecord, CommitContext, OperatorError, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut,
-    SinkFactory, SinkWriter,
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::{
+    BadRecord, CommitContext, OperatorError, PreparedOutput, Result, Sink, SinkCommitter, SinkContext,
+    SinkCut, SinkFactory, SinkWriter,
 };
+use weir_core::{Batch, Settings};
 use weir_proto::convert::job_to_proto;
 use weir_proto::v1::named_job_service_client::NamedJobServiceClient as NamedJobs;
 use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase, RevisionStatus};
@@ -277,21 +277,27 @@ async fn stored_objects() -> BTreeSet<String> {
 /// Takes rows without a trace, and fails while the scenario says so.
 pub struct BrittleSink;
 
-#[async_trait]
 impl SinkFactory for BrittleSink {
     fn kind(&self) -> &'static str {
         "brittle_sink"
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(BrittleSink))
+    }
+}
+
+#[async_trait]
+impl Sink for BrittleSink {
     fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
         Some(SinkProperties::default())
     }
 
-    async fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, _: SinkContext) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(BrittleSink))
     }
 
-    async fn committer(&self, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Err(OperatorError::internal("it prepares no output"))
     }
 }

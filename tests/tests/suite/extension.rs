@@ -8,12 +8,14 @@ use arrow_array::{ArrayRef, RecordBatch, StringArray};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
 use weir::api::connector::SourceProperties;
-use weir::api::{ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition};
+use weir::api::{
+    ReaderContext, Result, Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+};
 use weir::client::{jobs, submission};
 use weir::embedded::ClusterOptions;
 use weir::spec::{Connector, Kind, Scan, Setting, SqlTable, TableRules, Takes, setting};
 use weir::{Engine, Function, SubmittedJob};
-use weir_core::{Batch, OperatorUid, Settings, SplitIndex, Value};
+use weir_core::{Batch, Settings, SplitIndex, Value};
 use weir_proto::v1;
 use weir_sql::Step;
 
@@ -44,28 +46,30 @@ fn words(settings: &Settings<'_>) -> Vec<String> {
     vec![own.value("text"); own.value("row_count")]
 }
 
-#[async_trait]
 impl SourceFactory for Echo {
     fn kind(&self) -> &'static str {
         SOURCE.name
     }
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        words(settings);
-        Some(SourceProperties {
-            schema: schema(),
-            is_bounded: true,
-            can_project: false,
-            parallelism_max: Some(1),
-        })
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(EchoWords(words(settings))))
+    }
+}
+
+struct EchoWords(Vec<String>);
+
+#[async_trait]
+impl Source for EchoWords {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties { parallelism_max: Some(1), ..SourceProperties::new(schema(), true) }
     }
 
-    async fn enumerate(&self, _: &OperatorUid, _: &BTreeMap<String, Value>, _: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {
         Ok(vec![Split { index: SplitIndex(0), description: Value::Null, position: None }])
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        let words = StringArray::from(words(&Settings::new("", &context.settings)));
+    async fn reader(self: Box<Self>, _: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        let words = StringArray::from(self.0);
         let batch = Batch::of_split(RecordBatch::try_new(schema(), vec![Arc::new(words)])?, SplitIndex(0), 0);
         Ok(Box::new(EchoReader(vec![SourceEvent::SplitFinished(SplitIndex(0)), SourceEvent::Batch(batch)])))
     }

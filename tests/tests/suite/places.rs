@@ -1,8 +1,8 @@
 //! What each connector says of its data sets and destinations. Nothing here connects.
 
 use serde_json::{Value as Json, json};
+use weir_connector_api::places::Places;
 use weir_core::{Settings, Value};
-use weir_operator_api::places::Places;
 
 fn value(json: &Json) -> Value {
     match json {

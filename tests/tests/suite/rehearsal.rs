@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use weir::embedded::{Cluster, ClusterOptions};
 use weir::{Engine, SubmittedJob};
 use weir_rehearsal::{Options, Rehearsal, Run, SinkComparison};
-use weir_testkit::{KafkaBroker, MariaDbServer, PostgresServer, RegistryServer};
+use weir_testkit::{KafkaBroker, MariaDbServer, PostgresServer, RegistryServer, TestSource};
 
 const ROWS: &str = "{uid: rows, kind: file_source, path: 'DIR/in', format: json, watch: 1 s, \
                     schema: [id BIGINT, k STRING, x DOUBLE, at TIMESTAMP]}";
@@ -141,7 +141,7 @@ async fn recording_resumes_at_each_position() {
     fs::remove_dir_all(stage.path("in")).unwrap();
     let source = rehearsal.job(Run::Reference, None).await.unwrap().operators.remove(0);
     let factory = stage.engine.registry().source(&source.kind).unwrap();
-    let splits = factory.enumerate(&"rows".into(), &source.settings, 1).await.unwrap();
+    let splits = factory.configured(&source.settings).enumerate(1).await.unwrap();
     for events in 0..12 {
         let attempts = [1, 2].map(|parallelism| ReadAttempt { parallelism, batch_rows: 3, events });
         let all = check(factory.as_ref(), &source.settings, splits.clone(), None, &attempts).await;

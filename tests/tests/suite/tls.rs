@@ -13,7 +13,7 @@ use std::time::Instant;
 use futures::stream;
 use tonic::Code;
 use tonic::transport::Endpoint;
-use weir_operator_api::SystemClock;
+use weir_connector_api::SystemClock;
 use weir_proto::net::{self, Network};
 use weir_proto::tls::{Tls, TlsFiles};
 use weir_proto::v1;

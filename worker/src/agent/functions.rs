@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
+use weir_connector_api::{Registry, job_files};
 use weir_core::error::report;
 use weir_core::{Settings, Value};
 use weir_graph::call::provider_of;
-use weir_operator_api::{Registry, job_files};
 use weir_proto::v1::function_service_server::{FunctionService, FunctionServiceServer};
 use weir_proto::{convert, v1};
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use weir_connector_api::CommitLease;
 use weir_core::Clock;
 use weir_core::planted::{self, planted};
-use weir_operator_api::CommitLease;
 
 /// How long the parts of a lease last. The coordinator sets them at the registration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -172,7 +172,7 @@ impl CommitLease for PublicationLease {
 
 #[cfg(test)]
 mod tests {
-    use weir_operator_api::CommitControl;
+    use weir_connector_api::CommitControl;
     use weir_testkit::FakeClock;
 
     use super::*;

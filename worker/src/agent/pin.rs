@@ -1,10 +1,10 @@
 //! Pins and releases the unpublished output that a savepoint refers to, on the coordinator's order. Without a
 //! pin, the next attempt of the job would remove that output, and the savepoint could not be restored.
 
+use weir_connector_api::{CommitContext, CommitControl, PinnedOutput, SinkState};
 use weir_core::fail_point::{self, reached};
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, JobId, OperatorUid};
-use weir_operator_api::{CommitContext, CommitControl, PinnedOutput, SinkState};
 use weir_proto::convert::{self, ConvertError};
 use weir_proto::v1;
 use weir_proto::v1::worker_message::Message;
@@ -60,7 +60,8 @@ async fn carry_out_pin(worker: &Worker, order: v1::PinOutput) -> Result<(), Task
         clock: worker.environment.clock.clone(),
     };
     let failed = |error| TaskError::of_operator(&uid, &error);
-    let mut committer = factory(worker, &order.kind)?.committer(context).await.map_err(failed)?;
+    let sink = factory(worker, &order.kind)?.configure_checked(&context.settings).map_err(failed)?;
+    let mut committer = sink.committer(context).await.map_err(failed)?;
     let done = if order.release { committer.release(pin).await } else { committer.pin(pin).await };
     reached(fail_point::PINNED).await;
     done.map_err(failed)

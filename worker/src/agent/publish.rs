@@ -11,13 +11,13 @@ use tokio::sync::watch;
 use tracing::Instrument;
 use weir_checkpoint::CheckpointStore;
 use weir_checkpoint::output::decode_sections;
-use weir_core::fail_point::{self, reached};
-use weir_core::{CheckpointId, Incarnation, JobId, OperatorUid, SubtaskIndex};
-use weir_operator_api::committers::Committers;
-use weir_operator_api::{
+use weir_connector_api::committers::Committers;
+use weir_connector_api::{
     CommitContext, CommitControl, Committable, CommittedCut, OperatorError, OutputPiece, SinkFactory,
     SinkLeftovers,
 };
+use weir_core::fail_point::{self, reached};
+use weir_core::{CheckpointId, Incarnation, JobId, OperatorUid, SubtaskIndex};
 use weir_proto::convert::{self, ConvertError};
 use weir_proto::v1;
 use weir_proto::v1::worker_message::Message;
@@ -198,7 +198,7 @@ async fn carry_out(worker: &Worker, order: v1::Publish, control: &CommitControl)
     let committables = committables(worker, job, &order)?;
     let factory = factory(worker, &order.kind)?;
     let failed = |error| TaskError::of_operator(&uid, &error);
-    weir_operator_api::job_files::check(
+    weir_connector_api::job_files::check(
         worker.environment.registry.connectors(),
         &order.kind,
         &context.settings,
@@ -207,7 +207,8 @@ async fn carry_out(worker: &Worker, order: v1::Publish, control: &CommitControl)
     let committers = &worker.publications.committers;
     if order.discard {
         committers.close(&context);
-        let mut committer = factory.committer(context).await.map_err(failed)?;
+        let sink = factory.configure_checked(&context.settings).map_err(failed)?;
+        let mut committer = sink.committer(context).await.map_err(failed)?;
         // The sweep pins the last checkpoint, so it is tried in any case.
         let discarded = committer.discard(committables).await;
         if order.sweep {
@@ -387,8 +388,8 @@ mod tests {
                 slot: Some(SubtaskIndex(slot)),
                 published: CheckpointId(4),
                 control: control.clone(),
-                memory: weir_operator_api::MemoryBudget::unlimited(),
-                clock: Arc::new(weir_operator_api::SystemClock::default()),
+                memory: weir_connector_api::MemoryBudget::unlimited(),
+                clock: Arc::new(weir_connector_api::SystemClock::default()),
             };
             context.note_withheld();
             is_withheld(&slots_with_new_output(&order), &control)

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
+use weir_connector_api::job_log;
 use weir_core::{Clock, JobId};
-use weir_operator_api::job_log;
 use weir_proto::v1;
 use weir_proto::v1::worker_inspect_service_server::{WorkerInspectService, WorkerInspectServiceServer};
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tonic::Status;
+use weir_connector_api::job_log::cut;
+use weir_connector_api::text::TextColumn;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{ChangeKind, Clock, JobId, data_type};
-use weir_operator_api::job_log::cut;
-use weir_operator_api::text::TextColumn;
 use weir_proto::v1;
 
 use super::tap::{TappedRows, Taps};

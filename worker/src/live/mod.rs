@@ -15,20 +15,19 @@ use std::sync::{Arc, Weak};
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use weir_core::{Batch, Clock, Settings, SinkInput, metric};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::{
-    BadRecord, BufferShare, CommitContext, Gauges, OperatorError, PreparedOutput, Result, SinkCommitter,
-    SinkContext, SinkCut, SinkFactory, SinkWriter,
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::{
+    BadRecord, BufferShare, Gauges, OperatorError, PreparedOutput, Result, Sink, SinkContext, SinkCut,
+    SinkFactory, SinkWriter,
 };
+use weir_core::{Batch, Clock, Settings, SinkInput, metric};
 
 pub use self::settings::CONNECTOR;
 use self::settings::LiveSettings;
 use self::table::LiveTable;
-use crate::results::SentAtOnce;
 
 /// Most bytes of one subtask's table, unless an eighth of the worker's memory for state is less.
 const TABLE_BYTES_MAX: usize = 256 << 20;
@@ -42,16 +41,26 @@ pub struct LiveSink {
     tables: Arc<Mutex<BTreeMap<SubtaskName, Weak<Mutex<LiveTable>>>>>,
 }
 
-#[async_trait]
 impl SinkFactory for LiveSink {
     fn kind(&self) -> &'static str {
         weir_proto::LIVE_SINK
+    }
+
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(self.clone()))
     }
 
     fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
         Some(Places::default())
     }
 
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for LiveSink {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let LiveSettings { key_names: key, has_other_key, .. } = LiveSettings::read(settings, input)?;
         Some(match key.is_empty() {
@@ -73,7 +82,7 @@ impl SinkFactory for LiveSink {
         division.has_same_settings.then(|| division.by_key_groups())
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let settings =
             LiveSettings::read(&Settings::new(context.uid.as_str(), &context.settings), &context.input)
                 .ok_or_else(|| {
@@ -94,16 +103,8 @@ impl SinkFactory for LiveSink {
         Ok(Box::new(LiveWriter { table, memory, gauges: context.gauges, clock: context.clock }))
     }
 
-    fn restarts_by_subtask(&self) -> bool {
-        true
-    }
-
-    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
         Ok(Outlook::local())
-    }
-
-    async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(SentAtOnce))
     }
 }
 

@@ -1,13 +1,13 @@
 //! The description of the connector `live`, and its settings checked against the input (pure).
 
 use arrow_schema::{DataType, Schema};
+use weir_connector_api::text::can_write;
 use weir_connector_spec::Takes::{Choice, Integer, Text, Texts};
 use weir_connector_spec::{Accepts, Connector, Draft, Kind, Setting, SqlTable, TableRules, setting, texts};
 use weir_core::batch::{CHANGE_COLUMN, event_time_index, is_changing};
 use weir_core::key_hash::is_key_type;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings};
-use weir_operator_api::text::can_write;
 
 const MAP_ROWS: usize = 250_000;
 const TABLE_ROWS: usize = 10_000;

@@ -11,12 +11,12 @@ use arrow_array::{Array, ArrayRef, Float32Array, Int64Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{DataType, Schema};
 use hashbrown::HashTable;
+use weir_connector_api::text::{TextColumn, TimeStyle};
+use weir_connector_api::{OperatorError, Result, StateTable};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::key_group::KeyGroupRange;
 use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, ChangeKind, KeyGroup};
-use weir_operator_api::text::{TextColumn, TimeStyle};
-use weir_operator_api::{OperatorError, Result, StateTable};
 use weir_proto::v1;
 use xxhash_rust::xxh3::xxh3_128;
 

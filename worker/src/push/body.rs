@@ -2,9 +2,9 @@
 
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use tonic::Status;
+use weir_connector_api::json_rows::write_value;
+use weir_connector_api::text::TextColumn;
 use weir_formats::{BadText, Decode, DecodePosition};
-use weir_operator_api::json_rows::write_value;
-use weir_operator_api::text::TextColumn;
 
 use super::settings::PushSettings;
 

@@ -11,19 +11,17 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Status;
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Effect, Outlook, PrimarySink, Step};
+use weir_connector_api::{
+    BadRecord, BufferShare, PreparedOutput, Result, Sink, SinkContext, SinkCut, SinkFactory, SinkWriter,
+};
 use weir_core::{Batch, Clock, Settings};
 use weir_graph::push::REPLY_SINK;
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step};
-use weir_operator_api::{
-    BadRecord, BufferShare, CommitContext, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut,
-    SinkFactory, SinkWriter,
-};
 use weir_proto::v1;
 
 use super::{OperatorName, body, settings};
-use crate::results::SentAtOnce;
 
 /// A gateway asks when the source has told it the id, and the reply may be faster.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
@@ -105,22 +103,28 @@ impl ReplySink {
     }
 }
 
-#[async_trait]
 impl SinkFactory for ReplySink {
     fn kind(&self) -> &'static str {
         REPLY_SINK
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(self.clone()))
+    }
+
     fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
         Some(Places::default())
     }
+}
 
+#[async_trait]
+impl Sink for ReplySink {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         settings::check_reply(settings, input)?;
         Some(SinkProperties { parallelism_max: Some(1), ..Default::default() })
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let desk = Arc::default();
         let mut desks = self.desks.lock();
         desks.retain(|_, desk| desk.strong_count() > 0);
@@ -128,15 +132,11 @@ impl SinkFactory for ReplySink {
         Ok(Box::new(ReplyWriter { desk, memory: context.memory.buffer(), clock: context.clock }))
     }
 
-    async fn retire(&self, primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, primary: &PrimarySink, _step: Step) -> Result<Outlook> {
         if primary.has_stopped {
             return Ok(Outlook::local());
         }
         Ok(Outlook::new(Effect::MayLack, "rows that got a reply after the copy are forgotten, as in a crash"))
-    }
-
-    async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(SentAtOnce))
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use arrow_schema::{DataType, Schema, SchemaRef};
+use weir_connector_api::text::can_write;
 use weir_connector_spec::Takes::{self, Text};
 use weir_connector_spec::{Connector, Draft, Kind, Setting, SqlTable, TableRules, setting, text};
 use weir_core::Settings;
@@ -15,7 +16,6 @@ use weir_formats::json::Decoder;
 use weir_formats::messages::{refuses_missing_fields, refuses_unknown_fields};
 use weir_formats::options::{CONVERT, JSON_READ, SCHEMA};
 use weir_graph::push::{PUSH_SOURCE, REPLY_SINK};
-use weir_operator_api::text::can_write;
 use weir_proto::PUSH_BYTES_MAX;
 
 /// Longer than a sink remembers replies, so that none is taken for that of a later row with the same id.

@@ -17,16 +17,16 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
-use weir_core::{Batch, CheckpointId, Clock, JobId, OperatorUid, Settings, SplitIndex, Value};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest};
+use weir_connector_api::{
+    ReaderContext, Result, Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+};
+use weir_core::{Batch, CheckpointId, Clock, JobId, Settings, SplitIndex, Value};
 use weir_formats::BATCH_BYTES_MAX;
 use weir_graph::push::PUSH_SOURCE;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput};
-use weir_operator_api::{
-    OperatorError, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
-};
 use weir_proto::v1;
 
 use super::settings::PushSettings;
@@ -99,56 +99,51 @@ impl PushSource {
     }
 }
 
-#[async_trait]
 impl SourceFactory for PushSource {
     fn kind(&self) -> &'static str {
         PUSH_SOURCE
     }
 
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        let settings = PushSettings::read(settings)?;
+        Some(Box::new(ConfiguredPushSource { settings, queues: Arc::clone(&self.queues) }))
+    }
+
     fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
         Some(Places::default())
     }
+}
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        let schema = PushSettings::read(settings)?.schema;
-        Some(SourceProperties { schema, is_bounded: false, can_project: false, parallelism_max: Some(1) })
+struct ConfiguredPushSource {
+    settings: PushSettings,
+    queues: Arc<Mutex<BTreeMap<OperatorName, Queue>>>,
+}
+
+#[async_trait]
+impl Source for ConfiguredPushSource {
+    fn describe(&self) -> SourceProperties {
+        let schema = Arc::clone(&self.settings.schema);
+        SourceProperties { parallelism_max: Some(1), ..SourceProperties::new(schema, false) }
     }
 
-    async fn enumerate(
-        &self,
-        _uid: &OperatorUid,
-        _settings: &BTreeMap<String, Value>,
-        _parallelism: u32,
-    ) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
         Ok(vec![Split { index: SPLIT, description: "pushed rows".into(), position: None }])
     }
 
     async fn resume_at_standby(
-        &self,
-        _uid: &OperatorUid,
-        _settings: &BTreeMap<String, Value>,
+        self: Box<Self>,
         _splits: &mut [Split],
         _on_mirror: OnMirror,
     ) -> Result<Outlook> {
         Ok(Outlook::new(Effect::Exact, "the copy has all acknowledged rows; send clients to this site"))
     }
 
-    async fn rehearsal_input(
-        &self,
-        uid: &OperatorUid,
-        settings: &BTreeMap<String, Value>,
-        parallelism: u32,
-    ) -> Result<RehearsalInput> {
-        let splits = self.enumerate(uid, settings, parallelism).await?;
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
         let note = Some("Pushed rows cannot be read a second time, so it gives none.");
-        Ok(RehearsalInput { settings: settings.clone(), splits, reading: Reading::Open, note })
+        Ok(RehearsalInput { note, ..request.input(request.given.clone(), Reading::Open).await? })
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        let settings = PushSettings::read(&Settings::new(context.uid.as_str(), &context.settings));
-        let settings = settings.ok_or_else(|| {
-            OperatorError::internal("the settings of a push source were accepted and cannot be read")
-        })?;
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let job = context.settings.get(JOB).and_then(Value::as_text).unwrap_or_default();
         let (sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         let queue = Queue { requests: sender, room: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)) };
@@ -158,7 +153,7 @@ impl SourceFactory for PushSource {
         queues.retain(|_, queue| !queue.requests.is_closed());
         queues.insert((job.to_owned(), context.uid.0), queue);
         Ok(Box::new(PushReader {
-            settings,
+            settings: self.settings,
             requests,
             taken_count: 0,
             unconfirmed: VecDeque::new(),

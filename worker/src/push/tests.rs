@@ -8,12 +8,13 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
+use weir_connector_api::{SourceEvent, SourceReader, SystemClock};
 use weir_core::{CheckpointId, JobId, Settings, Value};
 use weir_graph::push::PUSH_SOURCE;
-use weir_operator_api::{SourceEvent, SourceFactory, SourceReader, SystemClock};
 use weir_proto::v1;
 use weir_proto::v1::push_answer::Outcome;
 use weir_proto::v1::push_call::Request;
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{context, lines};
 
 use super::service::PushDoor;

@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use weir_checkpoint::layout::LetterSegment;
 use weir_checkpoint::{CheckpointError, CheckpointStore, letters};
+use weir_connector_api::BadRecord;
+use weir_connector_api::dead_letter::Sender;
+use weir_connector_api::json_rows::JsonRows;
 use weir_core::error::report;
 use weir_core::{Clock, JobId, Random};
 use weir_graph::config::LetterOptions;
-use weir_operator_api::BadRecord;
-use weir_operator_api::dead_letter::Sender;
-use weir_operator_api::json_rows::JsonRows;
 
 use super::CheckpointStores;
 

@@ -17,8 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 use weir_checkpoint::{
     ChannelState, CheckpointStore, RangeWatermark, SectionRef, SubtaskState, TableScope, TaskState,
 };
+use weir_connector_api::SinkState;
 use weir_core::{EventTime, KeyGroupRange, OperatorUid, SubtaskIndex};
-use weir_operator_api::SinkState;
 use weir_state::native::regrouped;
 use weir_state::packed::PackedRows;
 use weir_state::{StateScope, StateTable};
@@ -347,7 +347,7 @@ async fn fetch_channel(
 }
 
 fn sink_state(subtask: SubtaskIndex, values: Vec<weir_core::Value>, tables: Vec<StateTable>) -> SinkState {
-    SinkState { subtask, values, tables }
+    SinkState { subtask, values, tables: tables.into_iter().map(StateTable::without_offer).collect() }
 }
 
 /// Adds rows to the table of the same name. Leaves out tables without rows.

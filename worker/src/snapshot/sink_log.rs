@@ -17,8 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use weir_checkpoint::output::encode_sections;
 use weir_checkpoint::{CheckpointError, CheckpointStore, OutputState, SectionRef};
+use weir_connector_api::{OperatorError, OutputPiece, PreparedItem, Result, WriteAheadLog};
 use weir_core::{CheckpointId, OperatorUid, RetryHint, SubtaskIndex, Value};
-use weir_operator_api::{OperatorError, OutputPiece, PreparedItem, Result, WriteAheadLog};
 use weir_proto::{convert, v1};
 use weir_state::{BufferShare, MemoryBudget};
 

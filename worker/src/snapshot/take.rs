@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weir_checkpoint::{RangeWatermark, SplitState};
+use weir_connector_api::OperatorMetrics;
 use weir_core::{CheckpointId, EventTime, OperatorUid, SubtaskIndex, Value};
-use weir_operator_api::OperatorMetrics;
 use weir_state::{FrozenShare, FrozenTable};
 
 use super::sink_log::UnpublishedOutput;

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use weir_operator_api::OperatorMetrics;
+use weir_connector_api::OperatorMetrics;
 
 use super::runner::TaskRunner;
 

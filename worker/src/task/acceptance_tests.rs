@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use weir_connector_api::OperatorMetrics;
 use weir_core::metric;
-use weir_operator_api::OperatorMetrics;
 
 use super::*;
 use crate::task::counters::OperatorCounters;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use weir_connector_api::OperatorMetrics;
 use weir_graph::JobOptions;
-use weir_operator_api::OperatorMetrics;
 
 use super::counters::TaskCounters;
 

@@ -11,9 +11,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weir_connector_api::OperatorMetrics;
+use weir_connector_api::metrics::{BadReason, GaugeName};
 use weir_core::{Clock, EventTime, OperatorUid, metric};
-use weir_operator_api::OperatorMetrics;
-use weir_operator_api::metrics::{BadReason, GaugeName};
 use weir_proto::v1;
 use weir_state::DiskAccount;
 

@@ -1,8 +1,9 @@
 //! Stops a task that would drop rows as late because their source cannot hold the watermark (pure).
 
-use weir_core::{ErrorDomain, OperatorUid, Settings, VertexId};
+use weir_connector_api::Registry;
+use weir_connector_api::connector::WatermarkHold;
+use weir_core::{ErrorDomain, OperatorUid, VertexId};
 use weir_graph::JobPlan;
-use weir_operator_api::Registry;
 
 use crate::error::TaskError;
 
@@ -15,11 +16,11 @@ pub(super) fn sources_of(
 ) -> Vec<OperatorUid> {
     let sources = plan.vertices.iter().filter_map(|upstream| {
         let head = upstream.operators.first()?;
-        let settings = Settings::new(head.uid.as_str(), &head.settings);
-        let kind = registry.source(&head.kind)?;
-        // A job that is restored after its snapshot must not stop at a row that is really late.
-        let is_past = kind.holds_only_for_snapshot(&settings) && !early_sources.contains(&head.uid.0);
-        let holds = kind.holds_watermark(&settings) && !is_past;
+        let holds = match registry.describe_source(&head.kind, &head.settings)?.watermark_hold? {
+            WatermarkHold::AnyTime => true,
+            // A job that is restored after its snapshot must not stop at a row that is really late.
+            WatermarkHold::DuringSnapshot => early_sources.contains(&head.uid.0),
+        };
         (holds && plan.after_detached_watermark(upstream).contains(&vertex)).then(|| head.uid.clone())
     });
     sources.collect()

@@ -1,4 +1,4 @@
-//! Delays the barriers and the stop of a source that [reads a log](weir_operator_api::shared_log), until its
+//! Delays the barriers and the stop of a source that [reads a log](weir_connector_api::shared_log), until its
 //! reader is at the same end of a transaction as all others of that log.
 //!
 //! The wait is bounded, because a transaction may be larger than any timeout. Positions hold within a
@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_core::{Barrier, CheckpointId, Clock, Settings};
+use weir_connector_api::Registry;
+use weir_connector_api::shared_log::LogSeat;
+use weir_core::{Barrier, CheckpointId, Clock};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
 use weir_graph::rebuild::is_paused;
-use weir_operator_api::Registry;
-use weir_operator_api::shared_log::LogSeat;
 
 use super::orders::AfterBarrier;
 use crate::input::OvertakeTimer;
@@ -36,8 +36,8 @@ pub fn seats(
     let log_of = |task: TaskKey| {
         let operators = &plan.vertices[task.vertex.index()].operators;
         let source = operators.first().filter(|head| head.role == PlannedRole::Source && !is_paused(head))?;
-        let settings = Settings::new(source.uid.as_str(), &source.settings);
-        Some((source.kind.as_str(), registry.source(&source.kind)?.shared_log(&settings)?))
+
+        Some((source.kind.as_str(), registry.describe_source(&source.kind, &source.settings)?.shared_log?))
     };
     let mut readers: BTreeMap<_, Vec<TaskKey>> = BTreeMap::new();
     for task in tasks {

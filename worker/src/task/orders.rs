@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use weir_connector_api::Split;
 use weir_core::{Barrier, CheckpointId};
-use weir_operator_api::Split;
 
 /// Orders that may wait for a task. An order is dropped when the queue is full. A trigger is then declined. A
 /// lost confirmation only delays cleanup. A lost abort is made up for by the barrier of the next checkpoint.

@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use arrow_array::BooleanArray;
 use weir_checkpoint::RangeWatermark;
+use weir_connector_api::metrics::GaugeName;
+use weir_connector_api::{Gauges, OperatorError, Result};
 use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, Clock, EventTime, KeyGroup, KeyGroupRange, SubtaskIndex};
 use weir_graph::PlannedOperator;
 use weir_operator_api::capability::{
     AsyncResume, Coordinated, Deferring, InputWatermarks, Request, RowKeeper,
 };
-use weir_operator_api::metrics::GaugeName;
-use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress};
 use weir_operators::retimed_output::{RetimedOutput, Timing};
 use weir_state::{FrozenPiece, FrozenTable, StateScope, StateTable};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use weir_connector_api::{RetiredReader, SplitPosition};
 use weir_core::Clock;
-use weir_operator_api::{RetiredReader, SplitPosition};
 
 use super::orders::TaskOrder;
 use super::source_task::TaskSource;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use weir_checkpoint::SplitState;
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{BadRecord, PreparedOutput, SinkCut, SinkReport, SinkWriter, dead_letter};
 use weir_core::{
     Barrier, Batch, CheckpointId, Clock, EdgeId, EventTime, OperatorUid, Passage, StreamElement,
 };
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{BadRecord, PreparedOutput, SinkCut, SinkReport, SinkWriter, dead_letter};
 use weir_state::{FrozenShare, FrozenTable, MemoryShare, StateTable};
 
 use super::allowance::SinkAllowance;

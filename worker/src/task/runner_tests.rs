@@ -8,12 +8,13 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
+use weir_connector_api::{BackgroundDelivery, BadRecord, Result};
 use weir_core::batch::dead_letter_schema;
 use weir_core::{Batch, Passage, SubtaskIndex};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{Partitioning, Phase, PlannedOperator, Route, Target};
 use weir_operator_api::capability::{Coordinated, Request, RowKeeper};
-use weir_operator_api::{BackgroundDelivery, BadRecord, Operator, Output, OutputTag, Progress, Result};
+use weir_operator_api::{Operator, Output, OutputTag, Progress};
 use weir_state::MemoryBudget;
 use weir_testkit::FakeClock;
 

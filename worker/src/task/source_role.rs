@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use weir_connector_api::{Result, SourceEvent, SourceReader, SplitEvent, SplitPosition, Stall};
 use weir_core::SplitIndex;
 use weir_graph::PlannedOperator;
 use weir_graph::rebuild::{CEILING, is_paused};
-use weir_operator_api::{Result, SourceEvent, SourceReader, SplitEvent, SplitPosition, Stall};
 
 /// What a source is there for.
 #[derive(PartialEq, Eq, Debug)]

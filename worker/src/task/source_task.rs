@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use weir_checkpoint::SplitState;
+use weir_connector_api::{SourceEvent, SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall};
 use weir_core::planted::{self, planted};
 use weir_core::{Barrier, EventTime, OperatorUid, Passage, SplitIndex};
-use weir_operator_api::{SourceEvent, SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall};
 
 use super::batch_limit::BatchLimit;
 use super::counters::TaskActivity;
@@ -568,7 +568,7 @@ async fn next(
 enum SourceWakeup {
     Stop(bool),
     Order(TaskOrder),
-    Event(weir_operator_api::Result<SourceEvent>),
+    Event(weir_connector_api::Result<SourceEvent>),
     Cut,
     Timer,
 }
@@ -579,8 +579,8 @@ async fn poll_once<F: Future>(mut future: std::pin::Pin<&mut F>) -> Poll<F::Outp
 
 #[cfg(test)]
 mod tests {
+    use weir_connector_api::SystemClock;
     use weir_core::Value;
-    use weir_operator_api::SystemClock;
 
     use super::*;
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use parking_lot::Mutex;
+use weir_connector_api::{OperatorError, OperatorMetrics, Result};
 use weir_core::{Batch, Clock, JobId};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{PlannedOperator, Route, Target};
-use weir_operator_api::{Operator, OperatorError, OperatorMetrics, Output, OutputTag, Progress, Result};
+use weir_operator_api::{Operator, Output, OutputTag, Progress};
 use weir_state::MemoryBudget;
 use weir_testkit::FakeClock;
 

@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
+use weir_connector_api::SplitPosition;
 use weir_core::CheckpointId;
-use weir_operator_api::SplitPosition;
 
 /// Checkpoints whose positions are kept.
 const KEPT_MAX: usize = 4;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use weir_checkpoint::TaskState;
-use weir_core::{AttemptNumber, SplitIndex, Value, VertexId};
+use weir_connector_api::Split;
+use weir_core::{AttemptNumber, OutputTag, SplitIndex, Value, VertexId};
 use weir_graph::plan::{Route, Target};
 use weir_graph::{JobOptions, Vertex};
-use weir_operator_api::{OutputTag, Split};
 
 use super::*;
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use weir_checkpoint::{Manifest, TaskState as KeptState};
+use weir_connector_api::metrics::BAD_BY_CODE;
 use weir_core::ErrorDomain;
 use weir_graph::JobPlan;
 use weir_graph::config::{BudgetAction, costs_data};
 use weir_graph::plan::PlannedRole;
-use weir_operator_api::metrics::BAD_BY_CODE;
 use weir_proto::v1;
 
 use super::Master;

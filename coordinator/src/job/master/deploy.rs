@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_checkpoint::{CheckpointError, read_manifest};
+use weir_connector_api::Split;
 use weir_core::error::report;
 use weir_core::planted::{self, planted};
 use weir_core::{AttemptNumber, ErrorDomain, FencingToken, OperatorUid, Problem};
-use weir_operator_api::Split;
 use weir_proto::v1;
 
 use super::Master;

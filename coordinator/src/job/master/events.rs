@@ -21,7 +21,6 @@ use crate::job::failure::waiting_for;
 use crate::job::lifecycle::{Stage, StartReason};
 use crate::job::outbox::{END, FENCE};
 use crate::job::state::{JobState, TaskKey};
-use crate::job::vitals::waits_for_checkpoints;
 use crate::meta::command::Command;
 use crate::recovery::strategy::may_heal;
 use crate::timeline::{EventKind, Timeline, event, millis};
@@ -384,10 +383,7 @@ impl Master {
 
     /// The sinks whose rows are visible at once, and not with a checkpoint.
     fn prompt_sinks(&self) -> BTreeSet<OperatorUid> {
-        let registry = &self.context.registry;
-        let sinks =
-            self.job.sinks_where(|factory, sink| factory.is_some() && !waits_for_checkpoints(sink, registry));
-        sinks.collect()
+        self.job.sinks_writing_at_once().collect()
     }
 
     /// Counters have come: tells when the first rows since a restart have gone into sinks that deliver at

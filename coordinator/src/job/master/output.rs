@@ -234,9 +234,7 @@ impl Master {
         if !has_run || self.is_last_unread() && self.lifecycle.stage() != Stage::Publishing {
             return Vec::new();
         }
-        self.job
-            .sinks_where(|factory, _| factory.is_some_and(|factory| factory.has_hidden_output()))
-            .collect()
+        self.job.sinks_where(|rules| rules.has_hidden_output).collect()
     }
 
     /// Whether the last checkpoint could not be read. Then nobody knows which hidden output it needs.

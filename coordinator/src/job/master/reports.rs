@@ -1,9 +1,9 @@
 //! Takes the reports of workers about tasks: changes of their state, counters, and crashes.
 
 use weir_checkpoint::{OperatorTaskState, SubtaskState, TaskState as KeptState};
+use weir_connector_api::metrics::WARNING;
 use weir_core::error::report;
 use weir_core::{ErrorDomain, SubtaskIndex, VertexId, WorkerId};
-use weir_operator_api::metrics::WARNING;
 use weir_proto::v1::{self, Failure};
 
 use super::Master;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use weir_checkpoint::retention::{CompletedCheckpoint, ObjectOwner, OrphanSweep, to_drop};
 use weir_checkpoint::{CheckpointError, CheckpointKind, Manifest};
+use weir_connector_api::sink::REQUESTS_TABLE;
 use weir_core::CheckpointId;
 use weir_core::error::report;
 use weir_graph::config::CheckpointRetention;
-use weir_operator_api::sink::REQUESTS_TABLE;
 
 use super::Master;
 use crate::checkpoint::retention::{ManifestRef, delete_dropped, ids, sweep};

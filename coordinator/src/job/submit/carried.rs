@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use weir_checkpoint::Manifest;
+use weir_connector_api::Registry;
 use weir_connector_spec::Connectors;
 use weir_connector_spec::time_zone::{LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED};
 use weir_core::{Problem, Value};
 use weir_graph::config::{DERIVED_TTL, ENABLED, inherits_derived_ttl};
-use weir_operator_api::Registry;
 use weir_proto::{convert, v1};
 use weir_sql::COMPARED_COLUMNS;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use weir_checkpoint::Manifest;
 use weir_checkpoint::store::local_directory;
+use weir_connector_api::Registry;
 use weir_core::{Problem, Value};
 use weir_graph::JobOptions;
 use weir_graph::call::aggregate::{FUNCTIONS, listed};
 use weir_graph::call::{self, CALL, FUNCTION, provider_of};
-use weir_operator_api::Registry;
 use weir_proto::{convert, v1};
 
 use super::{PreparedJob, whole_job};
@@ -124,9 +124,9 @@ fn take_over(graph: &mut v1::JobGraph, before: &v1::JobGraph, registry: &Registr
 #[cfg(test)]
 mod tests {
     use arrow_schema::Schema;
+    use weir_connector_api::OperatorError;
+    use weir_connector_api::call::{Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion};
     use weir_core::Settings;
-    use weir_operator_api::OperatorError;
-    use weir_operator_api::call::{Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion};
 
     use super::*;
 

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 
 use weir_checkpoint::Manifest;
-use weir_core::{OperatorUid, Problem, Settings, VertexId};
+use weir_connector_api::Registry;
+use weir_connector_api::connector::{SourceProperties, WatermarkHold};
+use weir_core::{OperatorUid, Problem, VertexId};
 use weir_graph::plan::{PlannedRole, Vertex};
 use weir_graph::{JobPlan, PlannedOperator, Properties};
-use weir_operator_api::Registry;
-use weir_operator_api::connector::SourceProperties;
 use weir_proto::v1;
 
 use crate::splits::positions::splits_in;
@@ -59,8 +59,7 @@ fn way_from_reader<'g>(
 
 /// The properties of a source that holds the watermark.
 fn holding(source: &PlannedOperator, registry: &Registry) -> Option<SourceProperties> {
-    let settings = Settings::new(source.uid.as_str(), &source.settings);
-    registry.source(&source.kind).filter(|kind| kind.holds_watermark(&settings))?.describe(&settings)
+    registry.describe_source(&source.kind, &source.settings).filter(|source| source.watermark_hold.is_some())
 }
 
 /// A warning for each source that holds the watermark, which is in a later task all the same.
@@ -95,12 +94,11 @@ pub(crate) fn detached_snapshots(
 ) -> Vec<DetachedSnapshot> {
     let of_vertex = |vertex: &Vertex| {
         let source = vertex.operators.first()?;
-        let settings = Settings::new(source.uid.as_str(), &source.settings);
-        let kind = registry.source(&source.kind).filter(|kind| kind.holds_only_for_snapshot(&settings))?;
+        let hold = registry.describe_source(&source.kind, &source.settings)?.watermark_hold?;
         let guarded = plan.after_detached_watermark(vertex);
         let splits = checkpoint.map(|of| splits_in(of, &source.uid)).unwrap_or_default();
         let is_over = splits.iter().any(|split| split.is_finished);
-        (!guarded.is_empty() && kind.holds_watermark(&settings)).then(|| DetachedSnapshot {
+        (!guarded.is_empty() && hold == WatermarkHold::DuringSnapshot).then(|| DetachedSnapshot {
             source: source.uid.clone(),
             guarded,
             is_over,

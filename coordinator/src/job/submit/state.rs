@@ -155,8 +155,9 @@ fn sinks_fit(manifest: &Manifest, job: &PreparedJob, context: &CoordinatorContex
     let mut problems = Vec::new();
     for sink in operators.filter(|operator| operator.role == PlannedRole::Sink) {
         let restored = sink_values(manifest, sink);
-        let kind = context.registry.sink(&sink.kind).zip(sink.inputs.first());
-        let fits = kind.map_or(Ok(()), |(kind, input)| kind.check_restore(&sink.settings, input, &restored));
+        let Some(input) = sink.inputs.first() else { continue };
+        let configured = context.registry.configured_sink(&sink.kind, &sink.settings);
+        let fits = configured.and_then(|sink| sink.check_restore(input, &restored));
         if let Err(error) = fits {
             let reason = format!("{} [{}]", report(&error), error.code);
             problems.push(Problem {

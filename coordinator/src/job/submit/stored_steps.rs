@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 use weir_checkpoint::Manifest;
+use weir_connector_api::Registry;
 use weir_connector_spec::NEEDED_ROWS;
 use weir_core::Problem;
 use weir_core::error::report;
 use weir_graph::config::KEEP_STEPS;
-use weir_operator_api::Registry;
 use weir_proto::v1;
 use weir_sql::tables::NEEDED_PARTITIONS;
 

@@ -1,14 +1,15 @@
 //! Finds output that does not reach its readers (pure). It waits in a sink that delivers at once, for its
 //! publication after a checkpoint, or for a checkpoint that the job never takes.
 
-use weir_core::{Settings, metric};
+use weir_connector_api::Registry;
+use weir_core::metric;
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::Registry;
 use weir_proto::v1::{JobFinding, TaskState, VertexDetails};
 
 use super::finding::{Kind, since, span};
 use super::{gauge, operators};
+use crate::job::sink_delivery::SinkDelivery;
 use crate::timeline::Timeline;
 
 const LATE_MS: i64 = 10_000;
@@ -16,17 +17,15 @@ const GRAVE_MS: i64 = 60_000;
 
 /// Whether the output of a sink becomes visible with checkpoints, and not at once.
 pub(in crate::job) fn waits_for_checkpoints(sink: &PlannedOperator, registry: &Registry) -> bool {
-    let factory = registry.sink(&sink.kind).filter(|_| sink.role == PlannedRole::Sink);
-    factory.is_some_and(|factory| factory.has_hidden_output() || factory.writes_ahead(&sink.settings))
+    sink.role == PlannedRole::Sink && SinkDelivery::of(sink, registry).waits_for_checkpoints()
 }
 
 /// Such sinks, if the job neither takes checkpoints nor ends.
 pub(in crate::job) fn withheld_sinks(plan: &JobPlan, registry: &Registry) -> Vec<String> {
     let all = || plan.vertices.iter().flat_map(|vertex| &vertex.operators);
     let is_endless = |source: &PlannedOperator| {
-        let settings = Settings::new(source.uid.as_str(), &source.settings);
-        let factory = registry.source(&source.kind).filter(|_| source.role == PlannedRole::Source);
-        factory.and_then(|factory| factory.describe(&settings)).is_some_and(|of| !of.is_bounded)
+        source.role == PlannedRole::Source
+            && registry.describe_source(&source.kind, &source.settings).is_some_and(|of| !of.is_bounded)
     };
     let sinks = all()
         .filter(|sink| plan.options.checkpoints.interval.is_none() && waits_for_checkpoints(sink, registry));

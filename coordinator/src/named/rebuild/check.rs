@@ -1,11 +1,11 @@
 //! Says beforehand whether a build can end in right rows, and what each sink will get.
 
 use chrono::DateTime;
+use weir_connector_api::Registry;
+use weir_connector_api::replay::History;
 use weir_core::{JobId, Problem};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
-use weir_operator_api::Registry;
-use weir_operator_api::replay::History;
 use weir_proto::v1::{self, StateFate};
 
 use super::design::{Design, Replayed, data_sets};

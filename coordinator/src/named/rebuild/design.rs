@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use weir_checkpoint::{CheckpointKind, Manifest, layout, read_manifest};
+use weir_connector_api::places::DataSet;
+use weir_connector_api::replay::{Replay, ReplayRequest, SavedSplit};
+use weir_connector_api::{OperatorError, Registry, Split};
 use weir_core::error::report;
 use weir_core::{EventTime, OperatorUid, Problem, RetryHint, Settings, Value};
 use weir_graph::state_change::family_of;
-use weir_operator_api::places::DataSet;
-use weir_operator_api::replay::{Replay, ReplayRequest, SavedSplit};
-use weir_operator_api::{OperatorError, Registry, Split};
 use weir_proto::v1;
 
 use super::scope::{self, Uids, find, settings_of};

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use prost::Message;
 use weir_checkpoint::store::write_manifest;
 use weir_checkpoint::{CheckpointError, Manifest, OperatorState, layout};
+use weir_connector_api::promotion::{PrimarySink, RETIRED, Step};
+use weir_connector_api::replay::ReplayRequest;
+use weir_connector_api::{CommitContext, MemoryBudget, Registry};
 use weir_core::error::report;
 use weir_core::{CheckpointId, RetryHint};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
-use weir_operator_api::promotion::{PrimarySink, RETIRED, Step};
-use weir_operator_api::replay::ReplayRequest;
-use weir_operator_api::{CommitContext, MemoryBudget, Registry};
 
 use super::design::{Design, Stored, ask};
 use super::scope::find;
@@ -162,7 +162,6 @@ pub(super) async fn fence_dropped_output(
     for sink in
         plan.operators_in(PlannedRole::Sink).filter(|sink| build.unpublished_sinks.contains(&sink.uid.0))
     {
-        let Some(factory) = context.registry.sink(&sink.kind) else { continue };
         let commits = CommitContext {
             job: grafted.job,
             sink: sink.uid.clone(),
@@ -175,8 +174,11 @@ pub(super) async fn fence_dropped_output(
             memory: MemoryBudget::unlimited(),
             clock: Arc::clone(&context.clock),
         };
-        ask(sink.uid.as_str(), factory.retire(&PrimarySink::new(commits, None), Step::Fence), context)
-            .await?;
+        let retiring = async {
+            let configured = context.registry.configured_sink(&sink.kind, &sink.settings)?;
+            configured.retire(&PrimarySink::new(commits, None), Step::Fence).await
+        };
+        ask(sink.uid.as_str(), retiring, context).await?;
     }
     Ok(())
 }

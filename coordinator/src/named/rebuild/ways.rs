@@ -1,7 +1,7 @@
 //! The ways on for a revision whose state does not fit, and what each of them gives the sinks.
 
+use weir_connector_api::Registry;
 use weir_core::{Problem, Value};
-use weir_operator_api::Registry;
 use weir_proto::v1::{self, StateFate};
 
 use super::check::examine_build;

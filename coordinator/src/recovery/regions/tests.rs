@@ -6,10 +6,10 @@ use std::sync::Arc;
 use arrow_schema::Schema;
 use proptest::prelude::*;
 use weir_checkpoint::{SplitState, SubtaskState};
+use weir_connector_api::Split;
 use weir_core::{EdgeId, SplitIndex, SubtaskIndex, Value, VertexId};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{Edge, JobOptions, Partitioning, Phase, PlannedOperator, Vertex};
-use weir_operator_api::Split;
 
 use super::*;
 use crate::splits::source::SourceSplits;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tempfile::TempDir;
+use weir_connector_api::Registry;
 use weir_coordinator::{Coordinator, CoordinatorConfig};
-use weir_operator_api::Registry;
 use weir_proto::v1::{self, JobState};
 use weir_testkit::clock::FakeClock;
 

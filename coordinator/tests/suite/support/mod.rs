@@ -18,15 +18,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use weir_checkpoint::{OperatorTaskState, SplitState, SubtaskState, TaskState as KeptState};
-use weir_coordinator::{Coordinator, CoordinatorConfig, CoordinatorError, Replication};
-use weir_core::{Clock, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
-use weir_operator_api::connector::{OutputLocation, SinkProperties, SourceProperties};
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::sink::SinkCommitter;
-use weir_operator_api::{
-    CommitContext, OperatorError, ReaderContext, Registry, SinkContext, SinkFactory, SinkWriter,
-    SourceFactory, SourceReader, Split,
+use weir_connector_api::connector::{
+    CommitRules, OutputLocation, SinkProperties, SourceProperties, WatermarkHold,
 };
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::sink::SinkCommitter;
+use weir_connector_api::{
+    CommitContext, OperatorError, ReaderContext, Registry, Sink, SinkContext, SinkFactory, SinkWriter,
+    Source, SourceFactory, SourceReader, Split,
+};
+use weir_coordinator::{Coordinator, CoordinatorConfig, CoordinatorError, Replication};
+use weir_core::{Clock, Settings, SplitIndex, SubtaskIndex, Value};
 use weir_proto::v1;
 use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::job_service_client::JobServiceClient;
@@ -36,65 +38,59 @@ use weir_testkit::clock::FakeClock;
 
 struct FakeSource;
 
-#[async_trait]
 impl SourceFactory for FakeSource {
     fn kind(&self) -> &'static str {
         "fake_source"
     }
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        settings.integer("splits", 0..=100);
-        settings.integer("found", 0..=100);
-        settings.allow("down_if");
-        settings.allow("gone");
-        settings.allow("hangs");
-        settings.allow("snapshot");
-        Some(SourceProperties {
-            schema: Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)])),
-            is_bounded: settings.get("found").is_none(),
-            can_project: false,
-            parallelism_max: None,
-        })
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(ConfiguredFakeSource {
+            splits: settings.integer("splits", 0..=100),
+            found: settings.integer("found", 0..=100),
+            down_if: settings.text("down_if"),
+            is_gone: settings.has("gone"),
+            hangs: settings.has("hangs"),
+            has_snapshot: settings.has("snapshot"),
+        }))
+    }
+}
+
+struct ConfiguredFakeSource {
+    splits: Option<i64>,
+    found: Option<i64>,
+    down_if: Option<String>,
+    is_gone: bool,
+    hangs: bool,
+    has_snapshot: bool,
+}
+
+#[async_trait]
+impl Source for ConfiguredFakeSource {
+    fn describe(&self) -> SourceProperties {
+        let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)]));
+        SourceProperties {
+            discovery_interval: self.found.map(|_| Duration::from_secs(1)),
+            watermark_hold: self.has_snapshot.then_some(WatermarkHold::DuringSnapshot),
+            ..SourceProperties::new(schema, self.found.is_none())
+        }
     }
 
-    fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
-        settings.get("snapshot").is_some()
-    }
-
-    fn holds_only_for_snapshot(&self, _: &Settings<'_>) -> bool {
-        true
-    }
-
-    async fn enumerate(
-        &self,
-        _: &OperatorUid,
-        settings: &BTreeMap<String, Value>,
-        _: u32,
-    ) -> Result<Vec<Split>, OperatorError> {
-        match settings.get("splits") {
-            Some(Value::Integer(0)) => Err(OperatorError::user("source-missing", "there is no file 'x.csv'")),
-            Some(Value::Integer(count)) => Ok((0..*count as u32)
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>, OperatorError> {
+        match self.splits {
+            Some(0) => Err(OperatorError::user("source-missing", "there is no file 'x.csv'")),
+            Some(count) => Ok((0..count as u32)
                 .map(|index| Split {
                     index: SplitIndex(index),
                     description: Value::Integer(i64::from(index)),
                     position: None,
                 })
                 .collect()),
-            _ => Ok(Vec::new()),
+            None => Ok(Vec::new()),
         }
     }
 
-    fn discovery_interval(&self, _: &OperatorUid, settings: &BTreeMap<String, Value>) -> Option<Duration> {
-        settings.contains_key("found").then_some(Duration::from_secs(1))
-    }
-
-    fn check_restore(
-        &self,
-        _: &OperatorUid,
-        settings: &BTreeMap<String, Value>,
-        descriptions: &[Value],
-    ) -> Result<(), OperatorError> {
-        match settings.contains_key("gone") && !descriptions.is_empty() {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<(), OperatorError> {
+        match self.is_gone && !descriptions.is_empty() {
             true => Err(OperatorError::user("restore-path", "a split is out of reach")),
             false => Ok(()),
         }
@@ -102,26 +98,21 @@ impl SourceFactory for FakeSource {
 
     /// Each look finds two more splits, until there are `found`. It fails while the file `down_if` exists,
     /// for good with `gone`, and never ends with `hangs`.
-    async fn discover(
-        &self,
-        _: &OperatorUid,
-        settings: &BTreeMap<String, Value>,
-        known: Vec<Value>,
-    ) -> Result<Vec<Value>, OperatorError> {
-        let Some(Value::Integer(found)) = settings.get("found") else { return Ok(Vec::new()) };
-        if settings.get("down_if").and_then(Value::as_text).is_some_and(|path| Path::new(path).exists()) {
+    async fn discover(self: Box<Self>, known: Vec<Value>) -> Result<Vec<Value>, OperatorError> {
+        let Some(found) = self.found else { return Ok(Vec::new()) };
+        if self.down_if.as_ref().is_some_and(|path| Path::new(path).exists()) {
             return Err(OperatorError::external("source-down", "no answer"));
         }
-        if settings.contains_key("hangs") {
+        if self.hangs {
             return std::future::pending().await;
         }
-        if settings.contains_key("gone") {
+        if self.is_gone {
             return Err(OperatorError::external("source-missing", "it was deleted").permanent());
         }
-        Ok((known.len() as i64..*found).take(2).map(Value::Integer).collect())
+        Ok((known.len() as i64..found).take(2).map(Value::Integer).collect())
     }
 
-    async fn reader(&self, _: ReaderContext) -> Result<Box<dyn SourceReader>, OperatorError> {
+    async fn reader(self: Box<Self>, _: ReaderContext) -> Result<Box<dyn SourceReader>, OperatorError> {
         Err(OperatorError::internal("coordinators read nothing"))
     }
 }
@@ -130,14 +121,17 @@ struct FakeSink {
     is_in_step: bool,
 }
 
-#[async_trait]
 impl SinkFactory for FakeSink {
     fn kind(&self) -> &'static str {
         if self.is_in_step { "fake_sink_in_step" } else { "fake_sink" }
     }
 
-    fn publishes_in_step(&self) -> bool {
-        self.is_in_step
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(ConfiguredFakeSink {
+            path: settings.text("path"),
+            has_slots: settings.has("slots"),
+            writes_ahead: settings.has("writes_ahead"),
+        }))
     }
 
     fn add_defaults_without_checkpoints(&self, settings: &mut BTreeMap<String, Value>) {
@@ -146,43 +140,45 @@ impl SinkFactory for FakeSink {
         }
     }
 
-    fn describe(&self, settings: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
-        settings.allow("slots");
-        settings.allow("path");
-        settings.allow("writes_ahead");
-        Some(SinkProperties::default())
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules {
+            restarts_by_subtask: true,
+            checks_restored_cut: true,
+            publishes_in_step: self.is_in_step,
+            ..CommitRules::default()
+        }
+    }
+}
+
+struct ConfiguredFakeSink {
+    path: Option<String>,
+    has_slots: bool,
+    writes_ahead: bool,
+}
+
+#[async_trait]
+impl Sink for ConfiguredFakeSink {
+    fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
+        Some(SinkProperties { writes_ahead_without_slots: self.writes_ahead, ..SinkProperties::default() })
     }
 
-    fn output_location(&self, settings: &BTreeMap<String, Value>) -> Option<OutputLocation> {
-        let address = settings.get("path")?.as_text()?.to_owned();
-        Some(OutputLocation { address, is_exclusive: true })
-    }
-
-    fn checks_restored_cut(&self) -> bool {
-        true
-    }
-
-    fn restarts_by_subtask(&self) -> bool {
-        true
+    fn output_location(&self) -> Option<OutputLocation> {
+        Some(OutputLocation { address: self.path.clone()?, is_exclusive: true })
     }
 
     fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
         division.has_same_settings.then(|| division.by_key_groups())
     }
 
-    async fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
+    async fn writer(self: Box<Self>, _: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
         Err(OperatorError::internal("coordinators write nothing"))
     }
 
-    fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
-        settings.contains_key("slots").then_some(3)
+    fn slots(&self) -> Option<u32> {
+        self.has_slots.then_some(3)
     }
 
-    fn writes_ahead(&self, settings: &BTreeMap<String, Value>) -> bool {
-        settings.contains_key("slots") || settings.contains_key("writes_ahead")
-    }
-
-    async fn committer(&self, _: CommitContext) -> Result<Box<dyn SinkCommitter>, OperatorError> {
+    async fn committer(self: Box<Self>, _: CommitContext) -> Result<Box<dyn SinkCommitter>, OperatorError> {
         Err(OperatorError::internal("coordinators publish nothing"))
     }
 }

@@ -10,8 +10,8 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
+use weir_connector_api::{SystemClock, job_log};
 use weir_core::{Clock, JobId};
-use weir_operator_api::{SystemClock, job_log};
 
 /// Of other targets, only warnings and errors are kept.
 const OWN: [&str; 3] = ["weir", "python", job_log::SPAN_TARGET];

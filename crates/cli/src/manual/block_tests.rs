@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_yaml_ng::Value;
+use weir_connector_api::SystemClock;
 use weir_core::Problem;
 use weir_graph::catalog::Role;
 use weir_graph::outside_catalog::Verb;
 use weir_graph::{Catalog, SubmittedJob, SubmittedOperator, document};
-use weir_operator_api::SystemClock;
 use weir_sql::Step;
 use weir_sql::session::{CatalogAnswer, CatalogRequest};
 

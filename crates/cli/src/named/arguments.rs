@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use weir_client::named::rebuild::parse_since;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
 use weir_core::settings::parse_duration;
-use weir_operator_api::SystemClock;
 
 use crate::arguments::{Target, definition, parallelism};
 

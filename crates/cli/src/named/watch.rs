@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use weir_client::named::NamedJobs;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
-use weir_operator_api::SystemClock;
 use weir_proto::v1::{self, NamedJobPhase as Phase, RevisionStatus};
 
 use super::arguments::Wait;

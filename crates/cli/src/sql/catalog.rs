@@ -5,7 +5,7 @@ use anyhow::bail;
 use tonic::{Code, Status};
 use weir_client::catalog;
 use weir_client::connection::{connect, refused, signed};
-use weir_operator_api::SystemClock;
+use weir_connector_api::SystemClock;
 use weir_sql::session::{CatalogAnswer, CatalogRequest, OutsideChange};
 use weir_sql::{ClusterCatalog, Session, Step};
 

@@ -2,8 +2,8 @@
 //! Flink's client shows them (pure).
 
 use weir_client::results::shown;
+use weir_connector_api::text::read_timestamp;
 use weir_graph::time_zone::TimeZone;
-use weir_operator_api::text::read_timestamp;
 use weir_proto::v1;
 use weir_sql::{Column, SqlType};
 

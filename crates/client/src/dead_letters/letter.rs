@@ -5,8 +5,8 @@ use std::fmt;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, RecordBatch};
-use weir_operator_api::dead_letter::split_message;
-use weir_operator_api::equal_items::place_in;
+use weir_connector_api::dead_letter::split_message;
+use weir_connector_api::equal_items::place_in;
 use xxhash_rust::xxh3::Xxh3;
 
 /// A dead letter.

@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use anyhow::Context;
 use chrono::{SecondsFormat, Utc};
 use tokio::task::block_in_place;
+use weir_connector_api::{BadRecord, SystemClock};
 use weir_core::Clock;
 use weir_graph::SubmittedJob;
-use weir_operator_api::{BadRecord, SystemClock};
 
 use super::choice::{Choice, Chosen, Filter};
 use super::letter::{Letter, LetterId};

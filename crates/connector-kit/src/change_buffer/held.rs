@@ -9,9 +9,9 @@ use std::time::Duration;
 use arrow_array::{Int8Array, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::Schema;
+use weir_connector_api::Result;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Changes};
-use weir_operator_api::Result;
 
 use super::TargetKind;
 

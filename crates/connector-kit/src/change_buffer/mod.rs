@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use weir_core::batch::is_changing;
-use weir_core::{Batch, ChangeKind, Clock};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{
     BackgroundDelivery, BadRecord, BufferShare, OperatorError, PreparedOutput, Result, SinkContext, SinkCut,
     SinkWriter,
 };
+use weir_core::batch::is_changing;
+use weir_core::{Batch, ChangeKind, Clock};
 
 use self::held::{HeldChanges, ReleasedChanges};
 use crate::split_updates::SplitUpdates;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::types::UInt64Type;
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch, UInt64Array};
+use weir_connector_api::sink::HELD_CHANGES_TABLE;
+use weir_connector_api::{OperatorError, Result, SinkContext, StateScope, StateTable};
 use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, KeyGroup};
-use weir_operator_api::sink::HELD_CHANGES_TABLE;
-use weir_operator_api::{OperatorError, Result, SinkContext, StateScope, StateTable};
 
 const HASH_COLUMN: &str = "__weir_key_hash";
 

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use weir_operator_api::own_credentials;
+use weir_connector_api::own_credentials;
 
 use crate::secret;
 

@@ -17,10 +17,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use weir_connector_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, target};
 use weir_connector_kit::guard::RESTORE_PATH;
 use weir_core::{AttemptNumber, CheckpointId, FencingToken};
 use weir_file_store::key_index::KeyIndex;
-use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, target};
 
 use crate::action::{APPEND, DataFile, Effect, transaction};
 use crate::columns::extends;

@@ -212,7 +212,7 @@ async fn failure_of_the_store_keeps_its_causes() {
     let table = Table::new();
     table.job(1, &schema("n BIGINT")).await.commit("1").await;
     let cause = std::io::Error::other("invalid peer certificate");
-    let source = weir_operator_api::OperatorError::internal("error sending request").because(cause).into();
+    let source = weir_connector_api::OperatorError::internal("error sending request").because(cause).into();
     let error = object_store::Error::Generic { store: "S3", source };
     let error = version::of_kernel(&table.version().store, error.into());
     assert_fails(Err::<(), _>(error), "delta-io", "invalid peer certificate");

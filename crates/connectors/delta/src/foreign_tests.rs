@@ -2,8 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use weir_core::{RetryHint, Value};
-use weir_operator_api::SinkFactory;
-use weir_testkit::schema;
+use weir_testkit::{TestSink, schema};
 
 use crate::damage_tests::clean_up;
 use crate::maintenance;
@@ -38,7 +37,7 @@ def commit(*actions):
     table
 }
 
-async fn first_row(source: &Table) -> weir_operator_api::Result<String> {
+async fn first_row(source: &Table) -> weir_connector_api::Result<String> {
     next_row(&mut open(source, splits(source, 1).await?).await).await
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use serde_json::Value as Json;
-use weir_operator_api::{CommitControl, OperatorError, Result};
+use weir_connector_api::{CommitControl, OperatorError, Result};
 
 use crate::action::DeletionVector;
 use crate::error::{VERSION_LOST, json};

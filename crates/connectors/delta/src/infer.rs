@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use arrow_schema::Schema;
+use weir_connector_api::Result;
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
 
 use crate::settings::Location;
 use crate::store::Store;

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow_schema::{Field, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use weir_connector_api::{CommitContext, CommitControl, OperatorError, Result};
 use weir_connector_spec::time_zone::TimeZone;
 use weir_file_store::key_index::KeyIndex;
-use weir_operator_api::{CommitContext, CommitControl, OperatorError, Result};
 
 use crate::action::{Action, DataFile, Effect, PartitionValues};
 use crate::columns::{self, partition_value, read_partition_value};

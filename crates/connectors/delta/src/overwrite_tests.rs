@@ -2,11 +2,11 @@
 
 use arrow_schema::SchemaRef;
 use proptest::prelude::*;
+use weir_connector_api::Result;
 use weir_core::{RetryHint, Settings, Value};
-use weir_operator_api::{Result, SinkFactory};
 use weir_s3::S3Environment;
 use weir_testkit::s3_server::BUCKET;
-use weir_testkit::{Fault, FaultProxy, S3Server, read_rows, schema};
+use weir_testkit::{Fault, FaultProxy, S3Server, TestSink, read_rows, schema};
 
 use crate::error::OVERWRITE_CONFLICT;
 use crate::maintenance;
@@ -300,10 +300,13 @@ async fn wrong_settings_tables_and_checkpoints_are_refused() {
     assert!(problems(fixed(&table, "p", "a")).1.contains("only for a sink that overwrites"));
     assert!(problems(fixed(&overwriting, "p", texts(&["a"]))).1.contains("expected a map"));
     let sink = table.sink();
-    assert!(sink.needs_whole_input(&overwriting.settings) && !sink.needs_whole_input(&table.settings));
+    let needs_whole_input = |given| {
+        sink.describe(&weir_core::Settings::new("out", given), &input).expect("is right").needs_whole_input
+    };
+    assert!(needs_whole_input(&overwriting.settings) && !needs_whole_input(&table.settings));
 
     let refused = async |table: Table, words| {
-        assert_fails(sink.preflight_with_input(&table.settings, &input).await, "delta-table", words);
+        assert_fails(sink.configured(&table.settings).preflight(&input).await, "delta-table", words);
     };
     refused(fixed(&overwriting, "k", 1), "is not partitioned by 'k'").await;
     let mut appending = table.job(1, &input).await;
@@ -315,13 +318,17 @@ async fn wrong_settings_tables_and_checkpoints_are_refused() {
     let mut job = fixed(&overwriting, "p", "a").job(2, &input).await;
     job.prepare("a 1 2").await;
     for (table, saved) in [(&table, &job.saved), (&overwriting, &appending.saved)] {
-        assert_fails(sink.check_restore(&table.settings, &input, saved), "state-incompatible", "overwrites");
+        assert_fails(
+            sink.configured(&table.settings).check_restore(&input, saved),
+            "state-incompatible",
+            "overwrites",
+        );
     }
     // A sink that is new in its job would get only the rows after the savepoint.
-    let added = sink.check_restore(&overwriting.settings, &input, &[]);
+    let added = sink.configured(&overwriting.settings).check_restore(&input, &[]);
     assert_fails(added, "state-incompatible", "only the rest of its input");
-    sink.check_restore(&table.settings, &input, &[]).expect("appends can begin anywhere");
-    sink.check_restore(&overwriting.settings, &input, &job.saved).expect("has the rows so far");
+    sink.configured(&table.settings).check_restore(&input, &[]).expect("appends can begin anywhere");
+    sink.configured(&overwriting.settings).check_restore(&input, &job.saved).expect("has the rows so far");
     let other = fixed(&overwriting, "p", "b");
     assert_fails(
         other.restored_writer(&sink, &input, 1, &job.saved).await,

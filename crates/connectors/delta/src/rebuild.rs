@@ -6,11 +6,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{SettingsMap, checked};
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{MemoryBudget, Result, SettingsMap, SourceFactory, Split, checked};
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_core::Settings;
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{MemoryBudget, Result, SourceFactory, Split};
 
 use crate::DeltaSource;
 use crate::cursor::{Cursor, Position, Seen, Share};
@@ -37,9 +36,9 @@ impl DeltaSource {
         let mut served = request.served.unwrap_or_default().to_vec();
         let descriptions = Vec::from_iter(served.iter().map(|saved| saved.split.description.clone()));
         let is_new = served.iter().all(|saved| saved.is_finished)
-            || self.check_restore(request.uid, request.settings, &descriptions).is_err();
+            || self.configure_checked(request.settings)?.check_restore(&descriptions).is_err();
         if is_new {
-            let listed = self.enumerate(request.uid, request.settings, 1).await?;
+            let listed = self.configure_checked(request.settings)?.enumerate(1).await?;
             served = listed.into_iter().map(|split| SavedSplit { split, is_finished: false }).collect();
         }
         self.with_table(request.settings, move |store, settings| {

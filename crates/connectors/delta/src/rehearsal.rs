@@ -1,9 +1,10 @@
 //! Delta in `weir chaos`: a table up to its present version, and scratch tables on the local disk.
 
-use weir_connector_kit::configured::Rehearsal;
+use weir_connector_api::Result;
+use weir_connector_api::rehearsal::{
+    Reading, RehearsalInput, RehearsalRequest, Scratch, ScratchContext, changed, declared,
+};
 use weir_core::Value;
-use weir_operator_api::Result;
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, Scratch, ScratchContext, changed, declared};
 
 use crate::cursor::Share;
 use crate::error::{restore, save};
@@ -12,12 +13,13 @@ use crate::settings::{SinkSettings, Start};
 
 const WHOLE_TABLE: &str = "It reads the present rows, since nothing follows the latest version yet.";
 
-pub async fn input(start: Start, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-    let Rehearsal { factory, uid, given, parallelism } = rehearsal;
-    let mut splits = factory.enumerate(uid, &changed(given, &["starting_version"], []), parallelism).await?;
+pub async fn input(start: Start, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+    let given = request.given;
+    let present = changed(given, &["starting_version"], []);
+    let mut splits = request.input(present, Reading::Repeatable).await?.splits;
     let last = Some(restore::<Share>(&splits[0].description)?.start.version);
     if matches!(start, Start::Appends(Some(_))) {
-        splits = factory.enumerate(uid, given, parallelism).await?;
+        splits = request.input(given.clone(), Reading::Repeatable).await?.splits;
     }
     for split in &mut splits {
         split.description = save(&Share { last, ..restore(&split.description)? });

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use weir_connector_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, RETIRED, Step, retired};
+use weir_connector_api::{CommitContext, Result};
 use weir_core::CheckpointId;
-use weir_operator_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, RETIRED, Step, retired};
-use weir_operator_api::{CommitContext, Result};
 
 use crate::action::{APPEND, transaction};
 use crate::commit::{TRIES_MAX, attempt_number, contended};
@@ -15,7 +15,7 @@ use crate::version::{self, Version};
 /// So many of the newest data files are looked for. Listing a large table would outlast a promotion.
 const FILES_CHECKED: usize = 32;
 
-/// See [`weir_operator_api::SinkFactory::retire`].
+/// See [`weir_connector_api::Sink::retire`].
 pub fn retire(store: &Arc<Store>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
     let (context, fence) = (&primary.context, attempt_number(RETIRED));
     for _ in 0..TRIES_MAX {

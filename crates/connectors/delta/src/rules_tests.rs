@@ -1,14 +1,13 @@
 //! The rules of all connectors, for `delta_sink` and `delta_source`.
 
 use serde_json::{Value as Json, json};
-use weir_core::{ChangeKind, OperatorUid};
-use weir_operator_api::SourceFactory;
-use weir_operator_api::promotion::{Effect, OnMirror};
+use weir_connector_api::promotion::{Effect, OnMirror};
+use weir_core::ChangeKind;
 use weir_testkit::rules::{
     EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
     updating,
 };
-use weir_testkit::schema;
+use weir_testkit::{TestSource, schema};
 
 use crate::DeltaSource;
 use crate::damage_tests::alter;
@@ -232,11 +231,12 @@ async fn promotion_notices_a_replica_behind_an_idle_copy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promotion_refuses_a_source_that_lags() {
-    let (table, source, uid) = (Table::new(), DeltaSource::default(), OperatorUid("in".into()));
+    let (table, source) = (Table::new(), DeltaSource::default());
     table.job(1, &schema("n BIGINT")).await.commit("1").await;
     let settings = following(&table).settings;
-    let mut splits = source.enumerate(&uid, &settings, 1).await.expect("lists");
-    let mut ask = async || source.resume_at_standby(&uid, &settings, &mut splits, OnMirror::Refuse).await;
+    let mut splits = source.configured(&settings).enumerate(1).await.expect("lists");
+    let mut ask =
+        async || source.configured(&settings).resume_at_standby(&mut splits, OnMirror::Refuse).await;
     assert_eq!(ask().await.expect("it has the version").effect, Effect::Exact);
     std::fs::remove_file(table.path().join(commit_path(1))).expect("removes");
     assert_eq!(ask().await.expect_err("it lags").code, crate::error::VERSION_LOST);

@@ -7,19 +7,20 @@ use std::time::Duration;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind};
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::reconcile::KeyedTarget;
+use weir_connector_api::rehearsal::{Scratch, ScratchContext};
+use weir_connector_api::sink::SinkState;
+use weir_connector_api::{
+    CommitContext, Committable, CommittedCut, OperatorError, Result, SettingsMap, Sink, SinkCommitter,
+    SinkContext, SinkFactory, SinkWriter, target,
+};
 use weir_core::{Incarnation, OperatorUid, Settings, Value};
 use weir_file_store::changes::needed_changes;
 use weir_file_store::key_index::KeyIndex;
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::reconcile::KeyedTarget;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
-use weir_operator_api::sink::SinkState;
-use weir_operator_api::{
-    CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter, SinkContext, SinkWriter,
-    target,
-};
 use weir_s3::S3Environment;
 
 use crate::commit::Publication;
@@ -66,29 +67,32 @@ struct ConfiguredDeltaSink {
     remembered: Arc<Mutex<RememberedSinks>>,
 }
 
-weir_connector_kit::sink_factory!(DeltaSink, ConfiguredDeltaSink);
-
-#[async_trait]
-impl ConfiguredSink for ConfiguredDeltaSink {
-    type Factory = DeltaSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        divide_state: |division| Some(division.by_key_groups()),
-        needs_whole_input: Some(|sink| sink.settings.overwrite.is_some()),
-        checks_restored_cut: true,
-        ..SinkKind::new("delta_sink", places)
-    };
-
-    fn configure(factory: &DeltaSink, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self {
-            settings: SinkSettings::read(settings),
-            environment: factory.environment.clone(),
-            remembered: Arc::clone(&factory.remembered),
-        })
+impl SinkFactory for DeltaSink {
+    fn kind(&self) -> &'static str {
+        "delta_sink"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        let read = self.settings;
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(ConfiguredDeltaSink {
+            settings: SinkSettings::read(settings),
+            environment: self.environment.clone(),
+            remembered: Arc::clone(&self.remembered),
+        }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { checks_restored_cut: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for ConfiguredDeltaSink {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        let read = &self.settings;
         read.check_input(settings, input);
         let key = &read.key;
         Some(SinkProperties {
@@ -98,11 +102,17 @@ impl ConfiguredSink for ConfiguredDeltaSink {
             takes: needed_changes(input, key),
             takes_store_keys: weir_s3::address::is_bucket(&read.location.path),
             partition_by: (!key.is_empty()).then(|| key.clone()),
+            needs_whole_input: read.overwrite.is_some(),
+            ..SinkProperties::default()
         })
     }
 
-    async fn preflight_with_input(self, input: &Schema) -> Result<Vec<String>> {
-        let Self { settings, environment, .. } = self;
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
+    }
+
+    async fn preflight(self: Box<Self>, input: &Schema) -> Result<Vec<String>> {
+        let Self { settings, environment, .. } = *self;
         let input = visible(input);
         finished(weir_blocking::spawn(move || {
             let store = Store::open(&settings.location, environment.as_ref())?;
@@ -120,8 +130,8 @@ impl ConfiguredSink for ConfiguredDeltaSink {
         .await
     }
 
-    async fn settings_at_submission(self, _given: &SettingsMap) -> Result<SettingsMap> {
-        let Self { settings, environment, .. } = self;
+    async fn settings_at_submission(self: Box<Self>, _given: &SettingsMap) -> Result<SettingsMap> {
+        let Self { settings, environment, .. } = *self;
         if settings.overwrite.as_ref().is_none_or(|overwrite| overwrite.since.is_some()) {
             return Ok(SettingsMap::new());
         }
@@ -133,7 +143,7 @@ impl ConfiguredSink for ConfiguredDeltaSink {
         .await
     }
 
-    fn check_restore(self, _input: &Schema, restored: &[SinkState]) -> Result<()> {
+    fn check_restore(&self, _input: &Schema, restored: &[SinkState]) -> Result<()> {
         if saved_overwrite(&self.settings, restored)?.is_none() && self.settings.overwrite.is_some() {
             let message = "the checkpoint has nothing of this Delta sink, so it would replace rows with only \
                            the rest of its input: start the job without the checkpoint";
@@ -142,7 +152,7 @@ impl ConfiguredSink for ConfiguredDeltaSink {
         Ok(())
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
         let primary = primary.clone();
         finished(weir_blocking::spawn(move || {
             let store = Store::open(&self.settings.location, self.environment.as_ref())?;
@@ -151,8 +161,8 @@ impl ConfiguredSink for ConfiguredDeltaSink {
         .await
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        let Self { settings, environment, .. } = self;
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        let Self { settings, environment, .. } = *self;
         let opened = weir_blocking::spawn(move || {
             let store = Store::open(&settings.location, environment.as_ref())?;
             if let Some(id) = target::saved_id(&context.restored, &store.name)
@@ -168,16 +178,16 @@ impl ConfiguredSink for ConfiguredDeltaSink {
         finished(opened).await
     }
 
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
-        let key = self.settings.key;
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+        let key = self.settings.key.clone();
         (!key.is_empty()).then(|| KeyedTarget::read_as_written(key, SOURCE.name, given, input.fields()))
     }
 
-    fn scratch(self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+    fn scratch(self: Box<Self>, context: ScratchContext<'_>) -> Result<Scratch, String> {
         crate::rehearsal::scratch(&self.settings, context)
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         let mut sinks = self.remembered.lock();
         sinks.retain(|_, remembered| remembered.strong_count() > 0);
         let known = sinks.entry((context.incarnation, context.sink.clone())).or_default();

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 use proptest::prelude::*;
 use weir_core::{RetryHint, Settings};
-use weir_operator_api::SinkFactory;
 use weir_s3::S3Environment;
 use weir_testkit::s3_server::BUCKET;
 use weir_testkit::sink_contract::{self, SinkHarness, key_of};
-use weir_testkit::{Fault, FaultProxy, S3Server, read_rows, schema};
+use weir_testkit::{Fault, FaultProxy, S3Server, TestSink, read_rows, schema};
 
 use crate::test_table::{Table, assert_fails, joined, rows_of, texts};
 use crate::version::commit_path;
@@ -119,7 +118,7 @@ async fn l4_l5_lost_answers_of_a_bucket_neither_repeat_nor_lose_rows() {
         .with("s3.path-style-access", true);
     table.environment = S3Environment::of(server.environment());
     let input = schema("n BIGINT");
-    table.sink().preflight_with_input(&table.settings, &input).await.expect("the store will do");
+    table.sink().configured(&table.settings).preflight(&input).await.expect("the store will do");
     let mut job = table.job(1, &input).await;
     let faults = |applied| {
         let status = |code| Fault::Status { code, applied };
@@ -154,7 +153,7 @@ async fn l4_l5_lost_answers_of_a_bucket_neither_repeat_nor_lose_rows() {
     assert_fails(job.publish(&orphan).await, "sink-part-lost", "would be missed");
 
     proxy.always("PUT", Fault::Status { code: 403, applied: false });
-    assert_fails(table.sink().preflight_with_input(&table.settings, &input).await, "delta-io", "403");
+    assert_fails(table.sink().configured(&table.settings).preflight(&input).await, "delta-io", "403");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +189,7 @@ async fn deltalake_reads_all_types_partitions_and_added_columns() {
     let rows = r#"a/b%=ü 1.5 true 1 0.5 [1,2] [{"key":"x","value":1}] {"a":1,"b":"y"} | - - - - - - - -"#;
     table.job(1, &schema(columns)).await.commit(rows).await;
     let wider = schema("s STRING, T TIMESTAMP, day DATE, price DECIMAL(38,2)");
-    let risks = table.sink().preflight_with_input(&table.settings, &wider).await.expect("accepts");
+    let risks = table.sink().configured(&table.settings).preflight(&wider).await.expect("accepts");
     assert!(
         risks[0].ends_with("new columns: day, price") && risks[1].ends_with("b, i, d, l, m, r"),
         "{risks:?}"
@@ -277,7 +276,7 @@ DeltaTable.create(path, pa.schema(columns), partition_by=['p', 't'])",
 async fn tables_that_do_not_suit_are_refused_by_name() {
     let refuses = async |table: &Table, input: &str, words: &str| {
         assert_fails(
-            table.sink().preflight_with_input(&table.settings, &schema(input)).await,
+            table.sink().configured(&table.settings).preflight(&schema(input)).await,
             "delta-table",
             words,
         );

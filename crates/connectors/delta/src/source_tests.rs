@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use weir_connector_api::{ReaderContext, Result, SourceEvent, SourceReader, Split};
 use weir_core::{RetryHint, Settings, Value};
-use weir_operator_api::{ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split};
 use weir_testkit::s3_server::BUCKET;
 use weir_testkit::source_contract::{self, ReadAttempt, SourceOutput, lines};
-use weir_testkit::{S3Server, SystemClock, schema};
+use weir_testkit::{S3Server, SystemClock, TestSource, schema};
 
 use crate::DeltaSource;
 use crate::test_table::{Table, assert_fails, texts};
@@ -23,7 +23,7 @@ pub fn following(table: &Table) -> Table {
 }
 
 pub async fn splits(source: &Table, parallelism: u32) -> Result<Vec<Split>> {
-    DeltaSource::with(source.environment.clone()).enumerate(&"in".into(), &source.settings, parallelism).await
+    DeltaSource::with(source.environment.clone()).configured(&source.settings).enumerate(parallelism).await
 }
 
 /// Reads with restores at many places, and returns the sorted rows.

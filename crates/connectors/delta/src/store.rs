@@ -14,9 +14,9 @@ use object_store::path::Path as ObjectPath;
 use object_store::{ObjectMeta, ObjectStore};
 use parking_lot::Mutex;
 use url::Url;
+use weir_connector_api::{OperatorError, Result, job_files};
 use weir_connector_spec::time_zone::TimeZone;
 use weir_file_store::{Buckets, FileError, JobFile, TABLE_LIMITS, if_found};
-use weir_operator_api::{OperatorError, Result, job_files};
 use weir_s3::address::Cloud;
 use weir_s3::{S3Environment, S3Error};
 

@@ -5,8 +5,8 @@ use delta_kernel::actions::deletion_vector_writer::{KernelDeletionVector, Stream
 use roaring::RoaringTreemap;
 use serde_json::Value as Json;
 use uuid::Uuid;
+use weir_connector_api::{CommitContext, Result};
 use weir_file_store::key_index::{ChangedKeys, FileKeys, KeyIndex};
-use weir_operator_api::{CommitContext, Result};
 
 use crate::action::{DataFile, DeletionVector, Effect};
 use crate::columns;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use weir_connector_api::MemoryBudget;
 use weir_core::ChangeKind::{self, Delete, Insert, UpdateAfter, UpdateBefore};
 use weir_core::Clock;
-use weir_operator_api::MemoryBudget;
 use weir_testkit::schema;
 use weir_testkit::source_contract::read_target;
 

@@ -14,7 +14,7 @@ use delta_kernel::{EngineData, KernelError, KernelResult, Snapshot, SnapshotRef}
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use crate::action::{self, Action, DataFile, PartitionValues, Remove};
 use crate::columns::{self, FIELD_ID, PHYSICAL_NAME};

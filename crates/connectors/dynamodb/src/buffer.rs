@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_api::{OperatorError, Result};
 use weir_core::ChangeKind;
-use weir_operator_api::{OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What the map and the allocator take for a key, beside its texts.

@@ -2,8 +2,8 @@
 //! item, it can no longer become a dead letter.
 
 use arrow_array::RecordBatch;
+use weir_connector_api::Result;
 use weir_core::batch::CHANGE_COLUMN;
-use weir_operator_api::Result;
 
 use crate::publish::VERSION_BYTES_MAX;
 use crate::sink::SinkSettings;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
 use serde_json::{Map, Value as Json, json};
-use weir_connector_kit::configured::{ConfiguredSource, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::{CommitControl, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_connector_kit::target_keys::{self, KeyPages, Page};
 use weir_core::Settings;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::{CommitControl, ReaderContext, Result, SourceReader, Split};
 
 use crate::publish::DELETED;
 use crate::sink::{SinkSettings, link_at_submission, places};
@@ -28,31 +28,34 @@ struct TableKeys {
     schema: SchemaRef,
 }
 
-weir_connector_kit::source_factory!(DynamoDbKeys, TableKeys);
+impl SourceFactory for DynamoDbKeys {
+    fn kind(&self) -> &'static str {
+        KEYS
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        let schema = target_keys::read_schema(settings);
+        Some(Box::new(TableKeys { settings: SinkSettings::read(settings)?, schema: schema? }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for TableKeys {
-    type Factory = DynamoDbKeys;
-
-    const KIND: SourceKind<Self> =
-        SourceKind { ignores_parse_errors: |_| true, ..SourceKind::new(KEYS, places) };
-
-    fn configure(_: &DynamoDbKeys, settings: &Settings<'_>) -> Option<Self> {
-        let schema = target_keys::read_schema(settings);
-        Some(TableKeys { settings: SinkSettings::read(settings)?, schema: schema? })
+impl Source for TableKeys {
+    fn describe(&self) -> SourceProperties {
+        target_keys::properties(&self.schema)
     }
 
-    fn describe(self) -> SourceProperties {
-        target_keys::properties(self.schema)
-    }
-
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
         // Its sink may lack the right to scan.
         Scan::new(link_at_submission(self.settings)?, &self.schema, 1).next_page().await?;
         Ok(target_keys::splits())
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let link = Link::new(self.settings, Arc::clone(&context.clock))?;
         Ok(target_keys::reader(Scan::new(link, &self.schema, PAGE_ITEMS), self.schema, context))
     }

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use futures::{TryStreamExt, stream};
-use weir_operator_api::{CommitContext, Committable, CommittedCut, Result, SinkCommitter};
+use weir_connector_api::{CommitContext, Committable, CommittedCut, Result, SinkCommitter};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::buffer::{Change, changes};

@@ -7,17 +7,18 @@ use arrow_array::new_empty_array;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_aws::Access;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, default_to_at_least_once};
+use weir_connector_api::connector::{SinkProperties, default_to_at_least_once};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::{DataSet, Endpoint, Places};
+use weir_connector_api::reconcile::KeyedTarget;
+use weir_connector_api::{
+    CommitContext, CommitControl, Result, SettingsMap, Sink, SinkCommitter, SinkContext, SinkFactory,
+    SinkWriter, SystemClock,
+};
 use weir_connector_kit::target_keys;
 use weir_connector_spec::texts;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::places::{DataSet, Endpoint, Places};
-use weir_operator_api::reconcile::KeyedTarget;
-use weir_operator_api::{
-    CommitContext, CommitControl, Result, SinkCommitter, SinkContext, SinkWriter, SystemClock,
-};
 
 use crate::options::SINK;
 use crate::publish::{DELETED, Publisher, VERSION};
@@ -113,39 +114,36 @@ pub fn places(settings: &Settings<'_>) -> Option<Places> {
     Some(Places::of([data_set]).reaching("endpoint", access.destinations()))
 }
 
-fn refuses_deletions(settings: &Settings<'_>) -> Option<String> {
-    let writes_ahead = settings.text("delivery").is_none_or(|delivery| delivery == "exactly_once");
-    (writes_ahead && !settings.has("tombstones")).then(|| LATE_INSERT.to_owned())
-}
-
 /// Makes sinks that write to a table of DynamoDB.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DynamoDbSink;
 
-weir_connector_kit::sink_factory!(DynamoDbSink, SinkSettings);
-
-#[async_trait]
-impl ConfiguredSink for SinkSettings {
-    type Factory = DynamoDbSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        add_defaults_without_checkpoints: default_to_at_least_once,
-        refuses_deletions,
-        divide_state: |division| Some(division.by_key_groups()),
-        writes_ahead: Some(|sink| sink.writes_ahead),
-        ..SinkKind::new(SINK.name, places)
-    };
-
-    fn configure(_: &DynamoDbSink, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SinkFactory for DynamoDbSink {
+    fn kind(&self) -> &'static str {
+        SINK.name
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(SinkSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn add_defaults_without_checkpoints(&self, settings: &mut SettingsMap) {
+        default_to_at_least_once(settings);
+    }
+}
+
+#[async_trait]
+impl Sink for SinkSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         self.check_columns(settings, input);
         if self.has_tombstones && !self.writes_ahead {
             settings.problem("tombstones", "they need checkpoints, and delivery exactly once");
         }
-        let (key, changes) = (self.key, Changes::of(input));
+        let (key, changes) = (self.key.clone(), Changes::of(input));
         let is_key =
             |known: &Vec<String>| known.len() == key.len() && known.iter().all(|one| key.contains(one));
         let fits = key.is_empty() || changes.keys().is_none_or(|keys| keys.0.iter().any(is_key));
@@ -156,20 +154,31 @@ impl ConfiguredSink for SinkSettings {
         }
         let takes = if fits { SinkInput::AnyChanges } else { SinkInput::FullChanges };
         let partition_by = Some(key).filter(|key| !key.is_empty());
-        Some(SinkProperties { takes, partition_by, ..SinkProperties::default() })
+        let may_insert_late = self.writes_ahead && !settings.has("tombstones");
+        Some(SinkProperties {
+            takes,
+            partition_by,
+            refuses_deletions: may_insert_late.then(|| LATE_INSERT.to_owned()),
+            writes_ahead_without_slots: self.writes_ahead,
+            ..SinkProperties::default()
+        })
     }
 
-    async fn settings_at_submission(self, given: &SettingsMap) -> Result<SettingsMap> {
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
+    }
+
+    async fn settings_at_submission(self: Box<Self>, given: &SettingsMap) -> Result<SettingsMap> {
         let mut added = self.access.settings_at_submission();
         if !given.contains_key("key") {
-            let table = link_at_submission(self)?.describe(&CommitControl::default()).await?;
+            let table = link_at_submission(*self)?.describe(&CommitControl::default()).await?;
             added.insert("table_key".to_owned(), texts(table.key()));
         }
         Ok(added)
     }
 
-    async fn preflight_with_input(self, input: &Schema) -> Result<Vec<String>> {
-        let link = link_at_submission(self)?;
+    async fn preflight(self: Box<Self>, input: &Schema) -> Result<Vec<String>> {
+        let link = link_at_submission(*self)?;
         let table = match link.describe(&CommitControl::default()).await {
             Err(error) if error.code == UNREACHABLE => return Ok(vec![format!("not checked: {error}")]),
             found => found?,
@@ -179,18 +188,18 @@ impl ConfiguredSink for SinkSettings {
         Ok(Vec::new())
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        let link = Link::new(self, Arc::clone(&context.clock))?;
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        let link = Link::new(*self, Arc::clone(&context.clock))?;
         Writer::open(link, context).await
     }
 
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
-        Some(target_keys::target(self.key, crate::keys::KEYS, given, input))
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+        Some(target_keys::target(self.key.clone(), crate::keys::KEYS, given, input))
     }
 
     /// Also for a sink that writes at once: its savepoint may be from a time when it did not.
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        let link = Link::new(self, Arc::clone(&context.clock))?;
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+        let link = Link::new(*self, Arc::clone(&context.clock))?;
         Ok(Box::new(Publisher { link, context }))
     }
 }

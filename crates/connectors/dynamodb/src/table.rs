@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use weir_aws::{AwsError, Client, ErrorKind};
+use weir_connector_api::{CommitControl, OperatorError, Result, target};
 use weir_core::Clock;
-use weir_operator_api::{CommitControl, OperatorError, Result, target};
 
 use crate::sink::SinkSettings;
 use crate::value::{NULL, scalar_type};

@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value as Json, json};
+use weir_connector_api::SinkContext;
 use weir_connector_spec::texts;
 use weir_core::{Batch, Settings, Value};
-use weir_operator_api::{SinkContext, SinkFactory};
 use weir_testkit::aws_emulator::{self, Request, mock, refusal};
 use weir_testkit::rules::{Outcome, SinkCheck, updating};
 use weir_testkit::sink_contract::{SinkHarness, SinkStep, context, key_of, script};
 use weir_testkit::source_contract::read_target;
-use weir_testkit::{AwsEmulator, read_rows, schema};
+use weir_testkit::{AwsEmulator, TestSink, read_rows, schema};
 
 use crate::DynamoDbSink;
 use crate::publish::{DELETED, VERSION};
@@ -181,7 +181,9 @@ async fn deletions_are_refused_until_the_user_has_chosen() {
     let refuses = |name: &str, value: Value| {
         let mut settings = site.settings.clone();
         settings.insert(name.to_owned(), value);
-        DynamoDbSink.refuses_deletions(&Settings::new("out", &settings)).is_some()
+        let described =
+            DynamoDbSink.describe(&Settings::new("out", &settings), &weir_testkit::schema("k STRING"));
+        described.unwrap().refuses_deletions.is_some()
     };
     assert_eq!(DELIVERIES.map(|delivery| refuses("delivery", delivery.into())), [true, false]);
     assert_eq!([true, false].map(|choice| refuses("tombstones", choice.into())), [false; 2]);
@@ -271,7 +273,7 @@ async fn submission_names_a_wrong_table_key_type_or_right() {
     ] {
         let mut settings = site.settings.clone();
         settings.extend(setting.map(|(name, value)| (name.to_owned(), value.into())));
-        let error = DynamoDbSink.preflight_with_input(&settings, &input).await.unwrap_err();
+        let error = DynamoDbSink.configured(&settings).preflight(&input).await.unwrap_err();
         assert!(error.message.contains(told), "{error}");
     }
     site.settings.remove("key");

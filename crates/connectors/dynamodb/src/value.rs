@@ -12,8 +12,8 @@ use arrow_cast::display::{ArrayFormatter, FormatOptions};
 use arrow_schema::DataType;
 use arrow_schema::TimeUnit::Microsecond;
 use base64::Engine;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::sink::SinkSettings;
 use crate::table::REFUSED;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{TryStreamExt, stream};
-use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
-use weir_connector_kit::intake::{self, Collector, Intake};
-use weir_core::{Batch, ChangeKind, Value};
-use weir_operator_api::{
+use weir_connector_api::{
     BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext, SinkCut,
     SinkWriter, target,
 };
+use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
+use weir_connector_kit::intake::{self, Collector, Intake};
+use weir_core::{Batch, ChangeKind, Value};
 
 use crate::buffer::{Buffer, Change, changes};
 use crate::item::Items;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Mutex, Semaphore};
+use weir_connector_api::{BadRecord, CommitControl, OperatorError, Result};
 use weir_connector_kit::retry;
 use weir_core::Clock;
-use weir_operator_api::{BadRecord, CommitControl, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::client::{Client, LONG_ANSWER, NUMBERS, OUTCOMES, UNAVAILABLE, failure, refused, setup_error};

@@ -10,6 +10,7 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use weir_connector_api::{CommitControl, OperatorError, Result};
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_connector_kit::guard::private;
 use weir_connector_kit::retry::{StatusClass, refused_login};
@@ -17,7 +18,6 @@ use weir_connector_kit::secret;
 use weir_core::Clock;
 use weir_core::address::Reach;
 use weir_http::{Builder, GuardedClient, Proxies, body_while};
-use weir_operator_api::{CommitControl, OperatorError, Result};
 
 use crate::document::{fields, has_wide_number, members};
 use crate::item::{Answer, Cause};

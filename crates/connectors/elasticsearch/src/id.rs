@@ -4,9 +4,9 @@ use std::fmt::{Debug, UpperExp};
 
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::DataType;
-use weir_operator_api::Result;
-use weir_operator_api::json_rows::write_quoted;
-use weir_operator_api::text::{TextColumn, TimeStyle};
+use weir_connector_api::Result;
+use weir_connector_api::json_rows::write_quoted;
+use weir_connector_api::text::{TextColumn, TimeStyle};
 
 use crate::piece::NOTE;
 

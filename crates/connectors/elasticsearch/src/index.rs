@@ -5,10 +5,10 @@ use arrow_array::types::{Date32Type, Time64MicrosecondType, TimestampMicrosecond
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Schema, TimeUnit};
 use chrono::DateTime;
+use weir_connector_api::Result;
 use weir_connector_spec::time_zone::{LOCAL_COLUMNS, TimeZone};
 use weir_core::Settings;
 use weir_core::date_pattern::DatePattern;
-use weir_operator_api::Result;
 
 use crate::id::JavaText;
 use crate::settings::plain_column;

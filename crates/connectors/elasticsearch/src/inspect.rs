@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_schema::Schema;
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_connector_kit::pattern;
 use weir_core::Clock;
 use weir_core::batch::is_changing;
-use weir_operator_api::{OperatorError, Result, SystemClock};
 
 use crate::client::{Client, UNAVAILABLE, refused, setup_error};
 use crate::item::{Answer, Item, Step, Trouble};
@@ -18,7 +18,7 @@ use crate::targets::{Identity, Targets, identity};
 /// How long a submission or a checkpoint waits for the server.
 pub const PATIENCE: Duration = Duration::from_secs(8);
 
-/// See [`weir_operator_api::SinkFactory::preflight`].
+/// See [`weir_connector_api::Sink::preflight`].
 pub async fn preflight(settings: SinkSettings, input: &Schema) -> Result<Vec<String>> {
     let clock = Arc::new(SystemClock::default());
     let actions: &[Action] = match (settings.has_key, is_changing(input)) {

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
 use serde_json::{Value as Json, json};
-use weir_connector_kit::configured::{ConfiguredSource, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::{
+    OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split, SystemClock,
+};
 use weir_connector_kit::target_keys::{self, KeyPages, Page};
 use weir_core::Settings;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split, SystemClock};
 
 use crate::client::{Client, UNAVAILABLE, refused};
 use crate::item::Answer;
@@ -30,27 +32,28 @@ struct IndexKeys {
     schema: SchemaRef,
 }
 
-weir_connector_kit::source_factory!(ElasticsearchKeys, IndexKeys);
+impl SourceFactory for ElasticsearchKeys {
+    fn kind(&self) -> &'static str {
+        KEYS
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        let sink = SinkSettings::read(settings);
+        Some(Box::new(IndexKeys { settings: sink, schema: target_keys::read_schema(settings)? }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        crate::sink::places(settings)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for IndexKeys {
-    type Factory = ElasticsearchKeys;
-
-    const KIND: SourceKind<Self> =
-        SourceKind { ignores_parse_errors: |_| true, ..SourceKind::new(KEYS, crate::sink::places) };
-
-    fn configure(_: &ElasticsearchKeys, settings: &Settings<'_>) -> Option<Self> {
-        Some(IndexKeys {
-            settings: SinkSettings::read(settings),
-            schema: target_keys::read_schema(settings)?,
-        })
+impl Source for IndexKeys {
+    fn describe(&self) -> SourceProperties {
+        target_keys::properties(&self.schema)
     }
 
-    fn describe(self) -> SourceProperties {
-        target_keys::properties(self.schema)
-    }
-
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
         let SinkSettings { address, index, .. } = &self.settings;
         let client = Client::open(address, Arc::new(SystemClock::default())).await?;
         let tried = client.get(&[index, "_search"], "size=0&ignore_unavailable=true").await;
@@ -59,7 +62,7 @@ impl ConfiguredSource for IndexKeys {
         Ok(target_keys::splits())
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let client = Client::open(&self.settings.address, Arc::clone(&context.clock)).await?;
         let names = self.schema.fields().iter().map(|field| field.name().clone()).collect();
         let scroll = Scroll { client, index: self.settings.index, names, id: None };
@@ -141,7 +144,7 @@ impl KeyPages for Scroll {
 
 #[cfg(test)]
 mod tests {
-    use weir_operator_api::{SinkFactory, SourceFactory};
+    use weir_testkit::{TestSink, TestSource};
 
     use super::*;
     use crate::mock::Mock;
@@ -153,7 +156,7 @@ mod tests {
         let input = weir_testkit::schema("id STRING");
         let target = crate::ElasticsearchSink.keyed_target(&settings(&mock.url, "key=id"), &input);
         let reading = target.expect("it is keyed").reading.expect("it can be read").settings;
-        let checked = ElasticsearchKeys.check_input(&"keys".into(), &reading).await;
+        let checked = ElasticsearchKeys.configured(&reading).check_input().await;
         assert_says(checked.unwrap_err(), "the privilege 'maintenance'");
     }
 }

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use serde_json::json;
-use weir_core::{CheckpointId, KeyGroupRange, SubtaskIndex};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{
-    CommitControl, CommitLease, SinkContext, SinkCut, SinkFactory, SinkState, StateScope, StateTable,
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{
+    CommitControl, CommitLease, SinkContext, SinkCut, SinkState, StateScope, StateTable,
 };
-use weir_testkit::SystemClock;
+use weir_core::{CheckpointId, KeyGroupRange, SubtaskIndex};
 use weir_testkit::rules::updating;
 use weir_testkit::sink_contract::{SinkHarness, context};
+use weir_testkit::{SystemClock, TestSink};
 
 use crate::bulk::Sender;
 use crate::document::{covers, has_wide_number};
@@ -28,7 +28,7 @@ fn direct(mock: &Mock, more: &str) -> SinkContext {
 }
 
 /// Opens a writer, gives it rows, and returns its state at a cut.
-async fn run(context: SinkContext, rows: &str, cut: SinkCut) -> weir_operator_api::Result<Vec<SinkState>> {
+async fn run(context: SinkContext, rows: &str, cut: SinkCut) -> weir_connector_api::Result<Vec<SinkState>> {
     let mut writer = ElasticsearchSink.writer(context).await?;
     writer.write(changes(ROWS, rows)).await?;
     let tables = writer.prepare(cut).await?.tables;

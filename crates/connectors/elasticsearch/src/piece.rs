@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use weir_operator_api::json_rows::write_quoted;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::json_rows::write_quoted;
+use weir_connector_api::{OperatorError, Result};
 
 /// What a map and the allocator take for an entry, beside its bytes.
 pub const ENTRY_BYTES: usize = 96;

@@ -1,20 +1,20 @@
 //! The rules and the contract of all sinks, against the mock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use proptest::prelude::*;
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::{CommitContext, Result, Sink, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
 use weir_core::Settings;
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, Values, updating,
 };
 use weir_testkit::sink_contract::{SinkHarness, key_of, script};
-use weir_testkit::source_contract::SettingsMap;
 
 use crate::ElasticsearchSink;
 use crate::mock::Mock;
@@ -80,35 +80,50 @@ async fn replaced_index() -> History {
 
 /// The sink with the fence that it relies on: the engine ends the orders of earlier attempts.
 #[derive(Default)]
-struct Leased(AtomicU32);
+struct Leased(Arc<AtomicU32>);
 
-#[async_trait]
 impl SinkFactory for Leased {
     fn kind(&self) -> &'static str {
         ElasticsearchSink.kind()
     }
 
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(LeasedSink {
+            inner: ElasticsearchSink.configure(settings)?,
+            newest_attempt: Arc::clone(&self.0),
+        }))
+    }
+}
+
+struct LeasedSink {
+    inner: Box<dyn Sink>,
+    newest_attempt: Arc<AtomicU32>,
+}
+
+#[async_trait]
+impl Sink for LeasedSink {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        ElasticsearchSink.describe(settings, input)
+        self.inner.describe(settings, input)
     }
 
-    fn slots(&self, settings: &SettingsMap) -> Option<u32> {
-        ElasticsearchSink.slots(settings)
+    fn slots(&self) -> Option<u32> {
+        self.inner.slots()
     }
 
     fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
-        ElasticsearchSink.divide_state(division)
+        self.inner.divide_state(division)
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        ElasticsearchSink.writer(context).await
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        self.inner.writer(context).await
     }
 
-    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        if self.0.fetch_max(context.token.attempt.0, Ordering::Relaxed) > context.token.attempt.0 {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+        if self.newest_attempt.fetch_max(context.token.attempt.0, Ordering::Relaxed) > context.token.attempt.0
+        {
             context.control.cancel();
         }
-        ElasticsearchSink.committer(context).await
+        self.inner.committer(context).await
     }
 }
 

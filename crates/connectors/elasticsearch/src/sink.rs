@@ -5,16 +5,17 @@ use std::sync::Arc;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use futures::future::OptionFuture;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, default_to_at_least_once};
+use weir_connector_api::connector::{CommitRules, SinkProperties, default_to_at_least_once};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
+use weir_connector_api::reconcile::KeyedTarget;
+use weir_connector_api::{
+    CommitContext, Committable, CommittedCut, Result, SettingsMap, Sink, SinkCommitter, SinkContext,
+    SinkFactory, SinkWriter,
+};
 use weir_connector_kit::target_keys;
 use weir_core::batch::is_changing;
 use weir_core::{Changes, CheckpointId, Settings, SinkInput};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
-use weir_operator_api::reconcile::KeyedTarget;
-use weir_operator_api::{
-    CommitContext, Committable, CommittedCut, Result, SinkCommitter, SinkContext, SinkWriter,
-};
 
 use crate::bulk::Sender;
 use crate::options::SINK;
@@ -41,26 +42,32 @@ pub fn places(settings: &Settings<'_>) -> Option<Places> {
     )
 }
 
-weir_connector_kit::sink_factory!(ElasticsearchSink, SinkSettings);
-
-#[async_trait]
-impl ConfiguredSink for SinkSettings {
-    type Factory = ElasticsearchSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        add_defaults_without_checkpoints: default_to_at_least_once,
-        divide_state: |division| Some(division.by_key_groups()),
-        slots: Some(|sink| sink.writes_ahead.then_some(SLOTS)),
-        markers_expire: true,
-        ..SinkKind::new(SINK.name, places)
-    };
-
-    fn configure(_: &ElasticsearchSink, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self::read(settings))
+impl SinkFactory for ElasticsearchSink {
+    fn kind(&self) -> &'static str {
+        SINK.name
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        let parallelism_max = self.writes_ahead.then_some(SLOTS);
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(SinkSettings::read(settings)))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { markers_expire: true, ..CommitRules::default() }
+    }
+
+    fn add_defaults_without_checkpoints(&self, settings: &mut SettingsMap) {
+        default_to_at_least_once(settings);
+    }
+}
+
+#[async_trait]
+impl Sink for SinkSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        let parallelism_max = self.slots();
         let Layout { index, key, .. } = Layout::read(settings, input);
         if is_changing(input) && index.inputs().any(|column| column.is_none()) {
             let reason = "the input updates its rows, and by the clock an update would miss its document: \
@@ -81,16 +88,24 @@ impl ConfiguredSink for SinkSettings {
         Some(SinkProperties { parallelism_max, takes, partition_by, ..SinkProperties::default() })
     }
 
-    async fn preflight_with_input(self, input: &Schema) -> Result<Vec<String>> {
-        crate::inspect::preflight(self, input).await
+    fn slots(&self) -> Option<u32> {
+        self.writes_ahead.then_some(SLOTS)
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        Writer::open(self, context).await
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
+    }
+
+    async fn preflight(self: Box<Self>, input: &Schema) -> Result<Vec<String>> {
+        crate::inspect::preflight(*self, input).await
+    }
+
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        Writer::open(*self, context).await
     }
 
     /// With an index by the clock, a row that is written again would be a second document.
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
         let Layout { index, key, .. } = Layout::read(&Settings::new("", given), input);
         let is_keyed = !key.is_empty() && index.inputs().all(|column| column.is_some());
         let key = key.iter().map(|column| input.field(*column).name().clone()).collect();
@@ -100,8 +115,8 @@ impl ConfiguredSink for SinkSettings {
         })
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(Publisher { settings: self, context, sender: None, last: None }))
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+        Ok(Box::new(Publisher { settings: *self, context, sender: None, last: None }))
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::client::{Client, refused};
 use crate::inspect::{error_of, probe};

@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use arrow_array::{Int8Array, RecordBatch};
 use proptest::prelude::*;
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{BadRecord, CommitControl, Gauges, Result, SinkContext, SinkCut, SinkWriter};
 use weir_core::changes::{Inserts, RowKeys};
 use weir_core::random::SplitMix64;
 use weir_core::{Batch, ChangeKind, Changes, Random, RetryHint, Settings, SinkInput};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{
-    BadRecord, CommitControl, Gauges, Result, SinkContext, SinkCut, SinkFactory, SinkWriter,
-};
 use weir_testkit::rules::updating;
 use weir_testkit::sink_contract::{SinkHarness, context};
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{FakeClock, SystemClock, read_rows, schema};
+use weir_testkit::{FakeClock, SystemClock, TestSink, read_rows, schema};
 
 use crate::ElasticsearchSink;
 use crate::bulk::Sender;
@@ -78,7 +76,7 @@ impl Direct {
 /// The risks of a submission, or its refusal.
 pub async fn submit(hosts: &str, more: &str) -> Result<String, String> {
     let input = if more.contains("key=id") { updating(ROWS) } else { schema(ROWS) };
-    let checked = ElasticsearchSink.preflight_with_input(&settings(hosts, more), &input).await;
+    let checked = ElasticsearchSink.configured(&settings(hosts, more)).preflight(&input).await;
     checked.map(|risks| risks.concat()).map_err(|error| error.message)
 }
 

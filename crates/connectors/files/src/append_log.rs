@@ -26,9 +26,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use weir_connector_api::promotion::{Outlook, PrimarySink, RETIRED, Step, retired};
+use weir_connector_api::{CommitContext, CommittedCut, OperatorError, Result};
 use weir_core::{AttemptNumber, CheckpointId, FencingToken, Incarnation};
-use weir_operator_api::promotion::{Outlook, PrimarySink, RETIRED, Step, retired};
-use weir_operator_api::{CommitContext, CommittedCut, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::part::{create_directory, sink_io, sync_directory};
@@ -114,7 +114,7 @@ impl AppendLog {
         take_over(context, path).await
     }
 
-    /// As [`weir_operator_api::SinkFactory::retire`], for one file.
+    /// As [`weir_connector_api::Sink::retire`], for one file.
     pub(super) async fn retire(primary: &PrimarySink, path: &Path, step: Step) -> Result<Outlook> {
         let target = format!("'{}'", path.display());
         if on_thread(path, |path| read_owner(&path)).await?.is_none() {

@@ -17,20 +17,20 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SinkKind};
+use weir_connector_api::connector::{CommitRules, OutputLocation, SinkProperties};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::rehearsal::{Scratch, ScratchContext};
+use weir_connector_api::{
+    BadRecord, BufferShare, CommitContext, Committable, CommittedCut, OperatorError, OutputPiece,
+    PreparedItem, PreparedOutput, Result, Sink, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
+};
 use weir_connector_kit::local_path;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, Settings, SinkInput, Value};
 use weir_formats::csv::CsvHeader;
 use weir_formats::text::can_write;
 use weir_formats::{Encode, csv, json, raw};
-use weir_operator_api::connector::{OutputLocation, SinkProperties};
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
-use weir_operator_api::{
-    BadRecord, BufferShare, CommitContext, Committable, CommittedCut, OperatorError, OutputPiece,
-    PreparedItem, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkWriter,
-};
 
 use crate::append_log::AppendLog;
 use crate::options::APPEND_SINK;
@@ -106,23 +106,27 @@ impl AppendSettings {
     }
 }
 
-weir_connector_kit::sink_factory!(AppendSink, AppendSettings);
-
-#[async_trait]
-impl ConfiguredSink for AppendSettings {
-    type Factory = AppendSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        slots: Some(|sink| Some(sink.files)),
-        restarts_by_subtask: true,
-        ..SinkKind::new("append_sink", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(_: &AppendSink, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SinkFactory for AppendSink {
+    fn kind(&self) -> &'static str {
+        "append_sink"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(AppendSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for AppendSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let visible = visible_schema(input);
         if self.format == "raw" {
             raw::unwritable(&visible).into_iter().for_each(|reason| settings.problem("format", reason));
@@ -139,7 +143,11 @@ impl ConfiguredSink for AppendSettings {
         })
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    fn slots(&self) -> Option<u32> {
+        Some(self.files)
+    }
+
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let schema = visible_schema(&context.input);
         let mut encoder: Box<dyn Encode> = match self.format {
             "csv" => Box::new(csv::Encoder::new(&schema, self.header)),
@@ -170,7 +178,7 @@ impl ConfiguredSink for AppendSettings {
         Some(OutputLocation { address: resolved(&path).display().to_string(), is_exclusive: true })
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
         let mut worst = AppendLog::retire(primary, &self.file(0)?, step).await?;
         for slot in 1..self.files {
             let outlook = AppendLog::retire(primary, &self.file(slot)?, step).await?;
@@ -179,11 +187,11 @@ impl ConfiguredSink for AppendSettings {
         Ok(worst)
     }
 
-    fn scratch(self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+    fn scratch(self: Box<Self>, context: ScratchContext<'_>) -> Result<Scratch, String> {
         crate::rehearsal::scratch(context)
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         let no_slot = || OperatorError::internal("an append sink publishes through its sink slots");
         let slot = context.slot.ok_or_else(no_slot)?;
         let path = self.file(slot.0)?;
@@ -273,5 +281,36 @@ impl SinkCommitter for AppendCommitter {
             }
         }
         log.finish(&self.context, cut).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_connector_api::{SettingsMap, SinkState};
+    use weir_core::SubtaskIndex;
+    use weir_testkit::TestSink;
+
+    use super::*;
+
+    fn with_files(files: i64) -> SettingsMap {
+        let given = [("path", "/out/".into()), ("format", "json".into()), ("files", Value::Integer(files))];
+        given.map(|(name, value)| (name.to_owned(), value)).into()
+    }
+
+    #[test]
+    fn state_of_more_subtasks_than_files_is_refused() {
+        let restored = [SinkState { subtask: SubtaskIndex(2), values: Vec::new(), tables: Vec::new() }];
+        let restore =
+            |files| AppendSink.configured(&with_files(files)).check_restore(&Schema::empty(), &restored);
+        assert_eq!(restore(2).unwrap_err().code, "sink-state");
+        restore(3).unwrap();
+    }
+
+    #[test]
+    fn planning_records_a_problem_once() {
+        let wrong = with_files(0);
+        let settings = Settings::new("out", &wrong);
+        TestSink::describe(&AppendSink, &settings, &Schema::empty());
+        assert_eq!(settings.finish().len(), 1);
     }
 }

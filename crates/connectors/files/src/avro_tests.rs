@@ -9,9 +9,9 @@ use weir_core::{Settings, Value};
 use weir_formats::Encode;
 use weir_formats::avro::{Codec, ContainerEncoder};
 use weir_formats::schema::columns;
-use weir_operator_api::{SinkFactory, SourceFactory};
 use weir_testkit::sink_contract::{self, SinkHarness};
 use weir_testkit::source_contract::{ReadAttempt, SourceOutput, check, context, read};
+use weir_testkit::{TestSink, TestSource};
 
 use super::sink_contract_tests::{self, rows_of, small_cuts};
 use super::source_tests::{runtime, settings, splits};
@@ -218,7 +218,8 @@ fn snappy_is_written_for_other_readers_and_mixed_with_no_other_codec() {
         let mut sink = SinkHarness::open(&SINK, given("snappy"), 1).await;
         sink.run(&small_cuts(2), |_| {}).await;
         let savepoint = sink.savepoint().await;
-        let check = |word| SINK.check_restore(&given(word), &sink_contract::schema(), &savepoint.states);
+        let check =
+            |word| SINK.configured(&given(word)).check_restore(&sink_contract::schema(), &savepoint.states);
         assert_eq!(["snappy", "none"].map(|word| check(word).is_ok()), [true, false]);
         let mut sink = SinkHarness::begin_with(&SINK, given("snappy"), (&savepoint, 0xdd)).await;
         sink.run(&small_cuts(2), |_| {}).await;
@@ -248,7 +249,8 @@ fn a_file_that_began_with_the_legacy_schema_goes_on_with_it() {
         let mut first = SinkHarness::open(&SINK, sink_contract_tests::settings(&target, &[]), 1).await;
         first.run(&small_cuts(2), |_| {}).await;
         let savepoint = first.savepoint().await;
-        let check = |keeps| SINK.check_restore(&given(keeps), &sink_contract::schema(), &savepoint.states);
+        let check =
+            |keeps| SINK.configured(&given(keeps)).check_restore(&sink_contract::schema(), &savepoint.states);
         assert_eq!(
             [true, false].map(|keeps| check(keeps).err().map(|error| error.code)),
             [None, Some("sink-state")]

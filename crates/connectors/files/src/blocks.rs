@@ -14,11 +14,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use encoding_rs::{Encoding, UTF_8};
 use tokio::task::JoinHandle;
+use weir_connector_api::bad_record::BEGINNING_BYTES_MAX;
+use weir_connector_api::{OperatorError, Result};
 use weir_formats::csv::CsvSyntax;
 use weir_formats::json::values::{before_value, last_value_end};
 use weir_formats::messages::last_frame_end;
-use weir_operator_api::bad_record::BEGINNING_BYTES_MAX;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::compression::Compression;
 use crate::encoding::{MARK_BYTES_MAX, Transcoding, as_utf8, foreign_encoding};

@@ -33,9 +33,9 @@ use object_store::path::Path as Key;
 use object_store::{
     Error, GetOptions, GetRange, ObjectMeta, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_core::Clock;
 use weir_core::error::{chain, report};
-use weir_operator_api::{OperatorError, Result, SystemClock};
 use weir_s3::{
     BACKOFF, BucketClient, BucketStore, OpenUploadLister, RequestLimits, S3Environment, S3Error, S3Options,
 };

@@ -11,10 +11,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use weir_connector_api::Result;
 use weir_core::Value;
 use weir_core::error::report;
-use weir_operator_api::{Result, SinkFactory};
 use weir_s3::{S3Encryption, S3Environment, S3Options};
+use weir_testkit::TestSink;
 use weir_testkit::s3_server::credentials;
 
 use super::bucket::{Bucket, BucketAccess, RequestFailure};

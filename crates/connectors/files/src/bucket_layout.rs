@@ -5,9 +5,8 @@
 //! SQL plans the flat sink, with the settings of the partitioned one in [`IF_NEW`]. The submission writes the
 //! layout into the job.
 
-use weir_connector_kit::configured::SettingsMap;
+use weir_connector_api::{OperatorError, Result, SettingsMap};
 use weir_core::{Settings, Value};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::bucket::{Bucket, BucketAccess};
 use crate::options::SINK;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use proptest::prelude::*;
+use weir_connector_api::promotion::Effect;
+use weir_connector_api::{SinkContext, SinkCut};
 use weir_core::{Batch, Value};
-use weir_operator_api::promotion::Effect;
-use weir_operator_api::{SinkContext, SinkCut, SinkFactory};
-use weir_testkit::python;
 use weir_testkit::rules::SinkCheck;
 use weir_testkit::s3_server::{ACCESS_KEY, BUCKET, SECRET_KEY};
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, batch, context, key_of, script};
 use weir_testkit::source_contract::SettingsMap;
+use weir_testkit::{TestSink, python};
 
 use crate::bucket_kit::{Store, on_each_server, run, settings};
 use crate::bucket_layout;
@@ -197,7 +197,8 @@ fn table_gets_directories_unless_it_has_output_without_them(server: &Store) {
         before.iter().for_each(|before| bucket_layout::carry_over(before, &mut map));
         let added = run(sink(server).settings_at_submission(&map)).expect("lists");
         map.extend(added.clone());
-        let risks = run(sink(server).preflight(&map)).expect("asks nothing");
+        let risks = run(sink(server).configured(&map).preflight(&arrow_schema::Schema::empty()))
+            .expect("asks nothing");
         assert_eq!(risks.is_empty(), added.contains_key("partition_by"), "{risks:?}");
         added.contains_key("partition_by")
     };

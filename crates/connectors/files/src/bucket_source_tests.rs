@@ -5,23 +5,20 @@ use std::io::Write;
 use std::sync::Arc;
 
 use arrow_array::{Int64Array, RecordBatch, StringArray};
-use async_trait::async_trait;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
-use weir_core::{OperatorUid, RetryHint, Settings, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::{ReaderContext, Result, SourceFactory, SourceReader, Split};
+use weir_connector_api::{Result, Source, SourceFactory, SourceReader, Split};
+use weir_core::{RetryHint, Settings, Value};
 use weir_s3::{S3Environment, S3Options};
 use weir_testkit::s3_server::{ACCESS_KEY, BUCKET, S3Program, SECRET_KEY, credentials};
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, context, read};
-use weir_testkit::{Fault, FaultProxy};
+use weir_testkit::{Fault, FaultProxy, TestSource};
 
 use super::FileSource;
 use super::bucket::BucketAccess;
 use super::bucket_kit::{Store, limits, on_each_server, run, settings};
-use super::enumerate::{FilePiece, discover, enumerate};
+use super::enumerate::{FilePiece, discover};
 use super::input::InputStorage;
-use super::reader::FileReader;
 use super::settings::SourceSettings;
 
 on_each_server!(
@@ -46,7 +43,7 @@ impl BucketSource {
     }
 
     pub(super) async fn splits(&self, map: &SettingsMap) -> Result<Vec<Split>> {
-        self.enumerate(&"in".into(), map, 1).await
+        self.configured(map).enumerate(1).await
     }
 
     pub(super) async fn open(&self, map: &SettingsMap) -> Box<dyn SourceReader> {
@@ -55,23 +52,17 @@ impl BucketSource {
     }
 }
 
-#[async_trait]
 impl SourceFactory for BucketSource {
     fn kind(&self) -> &'static str {
         FileSource.kind()
     }
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        FileSource.describe(settings)
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        FileSource.configure(settings)
     }
 
-    async fn enumerate(&self, _: &OperatorUid, map: &SettingsMap, parallelism: u32) -> Result<Vec<Split>> {
-        let settings = self.settings(map);
-        weir_blocking::spawn(move || enumerate(&settings, parallelism)).await.expect("no panic")
-    }
-
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(FileReader::new(self.settings(&context.settings), context)?))
+    fn configure_checked(&self, map: &SettingsMap) -> Result<Box<dyn Source>> {
+        Ok(Box::new(self.settings(map)))
     }
 }
 
@@ -191,7 +182,7 @@ fn paths_name_the_objects_that_they_name_on_disk(server: &Store) {
         let mut parted =
             map("", &[columns, ("partition_by", "shop".into()), ("metadata", Value::Map(metadata.into()))]);
         parted.insert("path".to_owned(), Value::Text(format!("s3a://{BUCKET}/p")));
-        assert!(FileSource.takes_store_keys(&Settings::new("in", &parted)));
+        assert!(FileSource.configured(&parted).describe().takes_store_keys);
         let found = to_the_end(SOURCE.open(&parted).await.as_mut()).await.expect("reads");
         assert_eq!(
             found,

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
+use weir_connector_api::{PinnedOutput, SinkLeftovers};
 use weir_core::{JobId, RetryHint, Value};
-use weir_operator_api::{PinnedOutput, SinkLeftovers};
 use weir_s3::S3Environment;
 use weir_testkit::s3_server::{BUCKET, KMS_KEY, S3Program, credentials};
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, script};
@@ -434,7 +434,7 @@ fn with_aborted_upload(server: &Store, older: Option<&str>) {
 }
 
 fn unusable_bucket_is_an_error_at_once(server: &Store) {
-    use weir_operator_api::SinkFactory;
+    use weir_testkit::TestSink;
     run(async {
         let wrong_key = FileSink::with(S3Environment::of(credentials("nobody", "nothing")), limits());
         let no_key = FileSink::with(S3Environment::default(), limits());
@@ -561,7 +561,7 @@ fn pieces_are_equal_and_an_upload_with_others_is_completed(server: &Store) {
 /// Such a job restarted without end, and a cancel waited for ten rounds of removal.
 #[test]
 fn store_that_refuses_ends_the_job_and_holds_up_no_cancel() {
-    use weir_operator_api::SinkFactory;
+    use weir_testkit::TestSink;
     let server = Store::start(S3Program::Versitygw);
     run(async {
         let (sink, proxy) = (sink(&server), FaultProxy::start(server.address()).await);
@@ -594,7 +594,7 @@ fn store_that_refuses_ends_the_job_and_holds_up_no_cancel() {
 #[test]
 #[ignore = "make test-long"]
 fn minio_encrypts_with_the_key_that_is_named() {
-    use weir_operator_api::SinkFactory;
+    use weir_testkit::TestSink;
     let server = Store::start(S3Program::Minio);
     let encrypted = |path, key: &str| {
         let more =

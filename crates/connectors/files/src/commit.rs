@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{AttemptNumber, FencingToken, Value};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::bucket::FinishedUpload;
 use crate::part::PartPaths;

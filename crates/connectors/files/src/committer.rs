@@ -26,12 +26,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use weir_core::planted::{self, planted};
-use weir_core::{FencingToken, JobId, OperatorUid};
-use weir_operator_api::sink::SinkCommitter;
-use weir_operator_api::{
+use weir_connector_api::sink::SinkCommitter;
+use weir_connector_api::{
     CommitContext, Committable, CommittedCut, OperatorError, PinnedOutput, Result, SinkLeftovers,
 };
+use weir_core::planted::{self, planted};
+use weir_core::{FencingToken, JobId, OperatorUid};
 
 use crate::bucket::{Bucket, BucketAccess, RequestFailure};
 use crate::commit::{FileCommit, JoinedFile};

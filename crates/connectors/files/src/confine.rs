@@ -7,8 +7,8 @@
 
 use std::path::{Component, Path};
 
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::RESTORE_PATH;
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::address::is_bucket;
 
 use crate::commit::{FileCommit, JoinedFile};

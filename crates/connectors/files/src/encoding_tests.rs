@@ -7,8 +7,9 @@ use encoding_rs::{SHIFT_JIS, WINDOWS_1252};
 use expect_test::expect;
 use proptest::prelude::*;
 use tempfile::{TempDir, tempdir};
+use weir_connector_api::{Result, Split};
 use weir_core::{Settings, Value};
-use weir_operator_api::{Result, SourceFactory, Split};
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{SettingsMap, SourceOutput, check, context, read, resume};
 
 use crate::FileSource;

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use weir_connector_api::{OperatorError, Result, Split, job_files};
 use weir_core::wildcard::STAR;
 use weir_core::{RetryHint, SplitIndex, Value};
-use weir_operator_api::{OperatorError, Result, Split, job_files};
 use weir_s3::address::is_bucket;
 
 use crate::objects::{ObjectFacts, Objects};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use tokio::sync::{mpsc, oneshot};
+use weir_connector_api::{CommitControl, CommitLease, PinnedOutput, SinkLeftovers};
 use weir_core::{JobId, Value};
-use weir_operator_api::{CommitControl, CommitLease, PinnedOutput, SinkLeftovers};
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, run};
 use weir_testkit::source_contract::SettingsMap;
 

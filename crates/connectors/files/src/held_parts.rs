@@ -12,11 +12,11 @@ use std::time::Duration;
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, BinaryArray, StringArray};
 use async_trait::async_trait;
+use weir_connector_api::sink::REQUESTS_TABLE;
+use weir_connector_api::{BackgroundDelivery, BadRecord, OperatorError, Result, SinkState, StateTable};
 use weir_connector_kit::guard::RESTORE_PATH;
 use weir_connector_spec::{Setting, Takes, setting};
 use weir_core::Settings;
-use weir_operator_api::sink::REQUESTS_TABLE;
-use weir_operator_api::{BackgroundDelivery, BadRecord, OperatorError, Result, SinkState, StateTable};
 
 use crate::options::SINK;
 

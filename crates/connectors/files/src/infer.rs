@@ -7,6 +7,7 @@ use std::path::{Component, Path};
 
 use arrow_schema::Schema;
 use encoding_rs::UTF_8;
+use weir_connector_api::{OperatorError, job_files};
 use weir_connector_spec::{Column, SqlType};
 use weir_core::error::report;
 use weir_core::{Settings, Value};
@@ -14,7 +15,6 @@ use weir_formats::csv::{self, CsvColumns, CsvSample, CsvSyntax};
 use weir_formats::json::JsonColumns;
 use weir_formats::parquet::{ParquetColumns, columns_of};
 use weir_formats::text_columns::TextColumns;
-use weir_operator_api::{OperatorError, job_files};
 use weir_s3::address::is_bucket;
 
 use crate::encoding::as_utf8;

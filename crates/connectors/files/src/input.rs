@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{ChunkReader, Length};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 use weir_s3::address::is_bucket;
 use weir_s3::{S3Environment, S3Options};
 

@@ -12,15 +12,15 @@ use arrow_schema::SchemaRef;
 use arrow_select::concat::concat_batches;
 use async_trait::async_trait;
 use tokio::sync::Mutex;
-use weir_core::batch::is_changing;
-use weir_core::{Settings, SubtaskIndex};
-use weir_operator_api::lookup::{
+use weir_connector_api::lookup::{
     FoundRows, IndexedRows, LookupContext, LookupFactory, LookupProperties, LookupTable,
 };
-use weir_operator_api::places::Places;
-use weir_operator_api::{
+use weir_connector_api::places::Places;
+use weir_connector_api::{
     BadRecord, Gauges, MemoryBudget, OperatorError, ReaderContext, Result, SourceEvent, SourceFactory,
 };
+use weir_core::batch::is_changing;
+use weir_core::{Settings, SubtaskIndex};
 
 use crate::FileSource;
 use crate::settings::SourceSettings;
@@ -54,11 +54,11 @@ impl LookupFactory for FileLookup {
     }
 
     fn takes_store_keys(&self, settings: &Settings<'_>) -> bool {
-        FileSource.takes_store_keys(settings)
+        settings.texts("path").is_some_and(|paths| paths.iter().any(|path| weir_s3::address::is_bucket(path)))
     }
 
     fn open(&self, context: LookupContext) -> Result<Arc<dyn LookupTable>> {
-        context.settings.get("path").into_iter().try_for_each(weir_operator_api::job_files::check_value)?;
+        context.settings.get("path").into_iter().try_for_each(weir_connector_api::job_files::check_value)?;
         Ok(Arc::new(FileTable {
             schema: SourceSettings::of_checked(&context.uid, &context.settings)?.output(),
             reload: Settings::new("", &context.settings).duration("reload"),
@@ -82,7 +82,8 @@ impl FileTable {
     /// All rows, and the records that are none.
     async fn read(&self) -> Result<(Vec<RecordBatch>, Vec<BadRecord>)> {
         let LookupContext { uid, settings, clock, .. } = self.context.clone();
-        let splits = FileSource.enumerate(&uid, &settings, 1).await?;
+        let splits = FileSource.configure_checked(&settings)?.enumerate(1).await?;
+        let source = FileSource.configure_checked(&settings)?;
         let context = ReaderContext {
             uid,
             settings,
@@ -97,8 +98,9 @@ impl FileTable {
             memory: MemoryBudget::unlimited(),
             clock,
             gauges: Gauges::default(),
+            log_seat: None,
         };
-        let (mut reader, mut rows, mut bad) = (FileSource.reader(context).await?, Vec::new(), Vec::new());
+        let (mut reader, mut rows, mut bad) = (source.reader(context).await?, Vec::new(), Vec::new());
         loop {
             match reader.next().await? {
                 SourceEvent::Batch(batch) => rows.push(batch.records),
@@ -141,7 +143,7 @@ impl LookupTable for FileTable {
     }
 
     async fn find(&self, keys: &RecordBatch) -> Result<FoundRows> {
-        match &mut *self.loaded.lock().await {
+        match &*self.loaded.lock().await {
             Some((rows, _)) => rows.find(keys),
             None => Err(OperatorError::internal("a lookup table was asked before it was read")),
         }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::take::take_arrays;
+use weir_connector_api::Result;
 use weir_core::Settings;
 use weir_core::batch::{CHANGE_COLUMN, EventTimeArray, event_time_type};
-use weir_operator_api::Result;
 
 use crate::input::{FileFacts, InputStorage};
 

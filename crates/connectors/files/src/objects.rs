@@ -13,7 +13,7 @@ use bytes::Bytes;
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path as Key;
 use object_store::{Error, GetOptions, ObjectMeta};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use crate::bucket::{Bucket, BucketAccess};
 use crate::position::file_changed;

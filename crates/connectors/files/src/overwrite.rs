@@ -10,10 +10,10 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::Takes::{Boolean, Structure};
 use weir_connector_spec::{Setting, setting};
 use weir_core::{Settings, Value};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::bucket::BucketAccess;
 use crate::enumerate::{OVERWRITTEN, is_data};

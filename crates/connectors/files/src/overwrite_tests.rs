@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use weir_connector_api::{Result, SinkContext, SinkCut};
 use weir_core::Value;
-use weir_operator_api::{Result, SinkContext, SinkCut, SinkFactory};
+use weir_testkit::TestSink;
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, batch, context};
 use weir_testkit::source_contract::SettingsMap;
 

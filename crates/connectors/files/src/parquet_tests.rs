@@ -19,8 +19,9 @@ use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use proptest::prelude::*;
+use weir_connector_api::SourceEvent;
 use weir_core::Value;
-use weir_operator_api::{SourceEvent, SourceFactory};
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{ReadAttempt, SourceOutput, check, context, read};
 
 use super::FileSource;

@@ -11,10 +11,10 @@ use arrow_array::{ArrayRef, RecordBatch, StringArray, UInt32Array};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::take::take;
+use weir_connector_api::text::{TextColumn, TimeStyle};
+use weir_connector_api::{BadRecord, JsonRows, OperatorError, Result};
 use weir_connector_kit::pruning::{Extent, NeededPartitions};
 use weir_core::{Batch, Settings, data_type};
-use weir_operator_api::text::{TextColumn, TimeStyle};
-use weir_operator_api::{BadRecord, JsonRows, OperatorError, Result};
 
 use crate::names::PART_NAME_BYTES_MAX;
 

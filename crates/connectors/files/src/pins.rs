@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use weir_operator_api::{OperatorError, PinnedOutput, Result};
+use weir_connector_api::{OperatorError, PinnedOutput, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commit::FileCommit;

@@ -1,7 +1,7 @@
 //! The data sets and buckets of files (pure).
 
+use weir_connector_api::places::{DataSet, Places};
 use weir_core::Settings;
-use weir_operator_api::places::{DataSet, Places};
 
 pub fn of(settings: &Settings<'_>) -> Places {
     let paths = settings.required_texts("path");

@@ -1,8 +1,9 @@
 //! Directories that a source skips, and what a restored job makes of them.
 
+use weir_connector_api::Split;
 use weir_connector_spec::texts;
 use weir_core::Value;
-use weir_operator_api::{SourceFactory, Split};
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{SourceOutput, context, read, resume};
 
 use crate::FileSource;

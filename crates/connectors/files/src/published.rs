@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Problem, Settings, Value};
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::S3Environment;
 
 use crate::bucket::{Bucket, BucketAccess, LIMITS};

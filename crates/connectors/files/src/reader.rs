@@ -9,12 +9,12 @@ use arrow_array::{Array, ArrayRef, RecordBatch, cast::AsArray};
 use arrow_schema::DataType;
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
-use weir_connector_kit::pace::Pacer;
-use weir_core::{ArrivalTimes, Batch, Provenance, SplitIndex};
-use weir_operator_api::{
+use weir_connector_api::{
     BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
     SplitStart, Stall,
 };
+use weir_connector_kit::pace::Pacer;
+use weir_core::{ArrivalTimes, Batch, Provenance, SplitIndex};
 
 use crate::confine::check_split;
 use crate::enumerate::FilePiece;

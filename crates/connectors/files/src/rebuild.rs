@@ -6,10 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{SettingsMap, checked};
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{OperatorError, Result, SettingsMap, checked};
 use weir_core::{Settings, Value};
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::FileSource;
 use crate::confine::check_split;

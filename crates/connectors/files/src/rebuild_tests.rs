@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array};
 use proptest::prelude::*;
+use weir_connector_api::replay::Replay;
 use weir_core::Value;
-use weir_operator_api::replay::Replay;
 use weir_testkit::replay_contract::SourceRun;
 
 use super::FileSource;

@@ -2,18 +2,19 @@
 
 use std::path::Path;
 
-use weir_connector_kit::configured::Rehearsal;
+use weir_connector_api::rehearsal::{
+    Reading, RehearsalInput, RehearsalRequest, Scratch, ScratchContext, changed, declared,
+};
+use weir_connector_api::{Result, SourceFactory};
 use weir_core::Value;
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, Scratch, ScratchContext, changed, declared};
-use weir_operator_api::{Result, SourceFactory};
 
 use crate::settings::format_of_name;
 use crate::source::FileSource;
 
-pub async fn input(rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
+pub async fn input(request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
     // With the given settings, because a watched directory may be empty.
-    let input = rehearsal.input(rehearsal.given.clone(), Reading::Repeatable).await?;
-    Ok(RehearsalInput { settings: changed(rehearsal.given, &["watch", "rate", "pace"], []), ..input })
+    let input = request.input(request.given.clone(), Reading::Repeatable).await?;
+    Ok(RehearsalInput { settings: changed(request.given, &["watch", "rate", "pace"], []), ..input })
 }
 
 /// For `file_sink` and `append_sink`.

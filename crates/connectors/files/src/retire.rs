@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use weir_operator_api::Result;
-use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step, retired};
+use weir_connector_api::Result;
+use weir_connector_api::promotion::{Effect, Outlook, PrimarySink, Step, retired};
 
 use crate::bucket::BucketAccess;
 use crate::names::{HiddenFileKind, beginning_of_ten, mark_of, read_hidden, read_upload};
@@ -23,7 +23,7 @@ pub const NOTE: &str = "A standby site has taken this output over.\n";
 /// So many of each subtask's newest parts are looked for. Older ones may have expired.
 const PARTS_CHECKED: usize = 16;
 
-/// See [`weir_operator_api::SinkFactory::retire`].
+/// See [`weir_connector_api::Sink::retire`].
 pub fn retire(
     settings: &SinkSettings,
     access: BucketAccess,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::{ArrayRef, RecordBatch, StringArray};
+use weir_connector_api::{SinkContext, SinkCut, SinkState, SinkWriter};
 use weir_core::{Batch, CheckpointId, SubtaskIndex, Value};
-use weir_operator_api::{SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter};
-use weir_testkit::FakeClock;
 use weir_testkit::sink_contract::context;
 use weir_testkit::source_contract::SettingsMap;
+use weir_testkit::{FakeClock, TestSink};
 
 use crate::FileSink;
 use crate::sink_tests::{CUT, as_committables, committer_of, settings};
@@ -141,7 +141,8 @@ async fn held_rows_keep_their_format() {
     write(writer, &["a1"]).await;
     job.cut(writer, CHECKPOINT).await;
     job.settings.insert("format".to_owned(), "json".into());
-    let check = |job: &Job| FileSink::new().check_restore(&job.settings, &rows(&[]).schema(), &job.saved);
+    let check =
+        |job: &Job| FileSink::new().configured(&job.settings).check_restore(&rows(&[]).schema(), &job.saved);
     assert_eq!(check(&job).expect_err("they are CSV").code, "sink-state");
     // As a savepoint that stops the job.
     writer.background().expect("it holds rows").settled().await.expect("takes note");

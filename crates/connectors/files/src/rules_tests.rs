@@ -7,9 +7,9 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Decimal128Array, Int32Array, Int64Array};
 use arrow_schema::{DataType, Field, Schema};
 use tempfile::tempdir;
+use weir_connector_api::SinkFactory;
+use weir_connector_api::promotion::Effect;
 use weir_core::Value;
-use weir_operator_api::SinkFactory;
-use weir_operator_api::promotion::Effect;
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
 };

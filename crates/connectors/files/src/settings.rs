@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use encoding_rs::{Encoding, UTF_8};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::pace::Pace;
 use weir_connector_kit::pruning::NeededPartitions;
 use weir_core::{OperatorUid, Settings, Value, data_type};
@@ -20,7 +21,6 @@ use weir_formats::messages::{Framing, read_optional_key, refuses_missing_fields,
 use weir_formats::protobuf::{MessageType, delimited::DelimitedDecoder};
 use weir_formats::schema::read_schema;
 use weir_formats::{Decode, csv, json, raw, unreadable_columns};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::bucket_settings::read_s3;
 use crate::compression::Compression;
@@ -109,6 +109,16 @@ impl Format {
             }
             Format::Parquet => false,
             _ => !self.has_frames(),
+        }
+    }
+
+    /// Whether values that do not fit their columns become null, so that every record may be bad.
+    pub fn ignores_parse_errors(&self) -> bool {
+        match self {
+            Format::Json { conversion, .. } => *conversion == Conversion::FlinkOrNull,
+            Format::JsonChanges(options) => options.conversion == Conversion::FlinkOrNull,
+            Format::Csv { options, .. } => options.conversion == Conversion::FlinkOrNull,
+            _ => false,
         }
     }
 }

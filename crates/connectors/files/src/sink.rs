@@ -22,13 +22,16 @@
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind};
+use weir_connector_api::connector::{CommitRules, OutputLocation, SinkProperties};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::rehearsal::{Scratch, ScratchContext};
+use weir_connector_api::sink::SinkCommitter;
+use weir_connector_api::{
+    CommitContext, OperatorError, Result, SettingsMap, Sink, SinkContext, SinkFactory, SinkState, SinkWriter,
+};
 use weir_core::{ErrorDomain, Settings, SinkInput, Value};
-use weir_operator_api::connector::{OutputLocation, SinkProperties};
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
-use weir_operator_api::sink::SinkCommitter;
-use weir_operator_api::{CommitContext, OperatorError, Result, SinkContext, SinkState, SinkWriter};
 use weir_s3::{RequestLimits, S3Environment, S3Options};
 
 use crate::bucket::{BucketAccess, LIMITS, RequestFailure, unusable};
@@ -59,7 +62,7 @@ impl FileSink {
         FileSink { environment: Some(environment), limits }
     }
 
-    fn access(&self, options: S3Options) -> BucketAccess {
+    pub(crate) fn access(&self, options: S3Options) -> BucketAccess {
         let environment = self.environment.clone().unwrap_or_else(S3Environment::of_process);
         BucketAccess { options, environment, limits: self.limits.clone() }
     }
@@ -84,45 +87,53 @@ impl ConfiguredFileSink {
     }
 }
 
-weir_connector_kit::sink_factory!(FileSink, ConfiguredFileSink);
-
-#[async_trait]
-impl ConfiguredSink for ConfiguredFileSink {
-    type Factory = FileSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        divide_state: |division| Some(crate::sink_state::divide(division)),
-        has_hidden_output: true,
-        needs_whole_input: Some(|sink| sink.settings.overwrite.is_some()),
-        restarts_by_subtask: true,
-        ..SinkKind::new("file_sink", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(factory: &FileSink, settings: &Settings<'_>) -> Option<Self> {
-        let settings = SinkSettings::read(settings)?;
-        Some(Self { access: factory.access(settings.s3.clone()), settings })
+impl SinkFactory for FileSink {
+    fn kind(&self) -> &'static str {
+        "file_sink"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        let read = self.settings;
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        let settings = SinkSettings::read(settings)?;
+        Some(Box::new(ConfiguredFileSink { access: self.access(settings.s3.clone()), settings }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { has_hidden_output: true, restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for ConfiguredFileSink {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        let read = &self.settings;
         read.check_input(settings, input);
         let waits = read.success_files.as_ref().is_some_and(SuccessFiles::waits);
         Some(SinkProperties {
             parallelism_max: read.is_single_file.then_some(1),
             takes_store_keys: read.is_in_bucket(),
-            takes: read.upsert_key.map_or(SinkInput::NewRows, SinkInput::LastRows),
-            partition_by: read.partition_by.filter(|_| waits),
+            takes: read.upsert_key.clone().map_or(SinkInput::NewRows, SinkInput::LastRows),
+            partition_by: read.partition_by.clone().filter(|_| waits),
+            needs_whole_input: read.overwrite.is_some(),
+            ..SinkProperties::default()
         })
     }
 
-    async fn preflight(self) -> Result<Vec<String>> {
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(crate::sink_state::divide(division))
+    }
+
+    async fn preflight(self: Box<Self>, _input: &Schema) -> Result<Vec<String>> {
         let mut risks = success::risks(&self.settings.commit_policies, self.settings.partition_by.is_some());
         risks.extend(self.settings.stays_flat.then(|| bucket_layout::FLAT_RISK.to_owned()));
         risks.extend(self.settings.rolling_risk.map(str::to_owned));
         Ok(risks)
     }
 
-    async fn settings_at_submission(self, given: &SettingsMap) -> Result<SettingsMap> {
+    async fn settings_at_submission(self: Box<Self>, given: &SettingsMap) -> Result<SettingsMap> {
         if given.contains_key(bucket_layout::IF_NEW) {
             self.check_host().await?;
             let given = given.clone();
@@ -137,7 +148,7 @@ impl ConfiguredSink for ConfiguredFileSink {
         Ok(is_directory.then(|| ("path".to_owned(), Value::Text(format!("{path}/")))).into_iter().collect())
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         self.check_host().await?;
         // A later attempt may meet a refusal that passes, as while keys are replaced.
         let is_first = context.token.attempt.0 <= 1;
@@ -145,15 +156,15 @@ impl ConfiguredSink for ConfiguredFileSink {
         Ok(Box::new(opened.map_err(|error| if is_first { final_if_refused(error) } else { error })?))
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
         self.check_host().await?;
         let primary = primary.clone();
         crate::committer::run(move || crate::retire::retire(&self.settings, self.access, &primary, step))
             .await
     }
 
-    fn check_restore(self, input: &Schema, restored: &[SinkState]) -> Result<()> {
-        let settings = self.settings.continuing(&visible_schema(input), restored);
+    fn check_restore(&self, input: &Schema, restored: &[SinkState]) -> Result<()> {
+        let settings = self.settings.clone().continuing(&visible_schema(input), restored);
         let own = settings.initial_state("", &visible_schema(input))?;
         check_parts(&settings.split_path()?.0, &FileSinkState::of_restored(own, restored)?.parts)
     }
@@ -162,24 +173,16 @@ impl ConfiguredSink for ConfiguredFileSink {
         self.settings.output_location()
     }
 
-    fn scratch(self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+    fn scratch(self: Box<Self>, context: ScratchContext<'_>) -> Result<Scratch, String> {
         if self.settings.overwrite.is_some() {
             return Err("a job that overwrites files takes no checkpoints".to_owned());
         }
         crate::rehearsal::scratch(context)
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         self.check_host().await?;
         Ok(Box::new(FileCommitter { access: self.access, settings: Some(self.settings), context }))
-    }
-
-    fn committer_without_settings(
-        factory: &FileSink,
-        context: CommitContext,
-    ) -> Option<Box<dyn SinkCommitter>> {
-        let access = factory.access(S3Options::default());
-        Some(Box::new(FileCommitter { access, settings: None, context }))
     }
 }
 

@@ -10,8 +10,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use proptest::prelude::*;
+use weir_connector_api::CommitControl;
 use weir_core::Value;
-use weir_operator_api::CommitControl;
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, run, script};
 use weir_testkit::source_contract::SettingsMap;
 

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use arrow_schema::{FieldRef, Schema, SchemaRef};
 use parquet::basic::Compression as ParquetCompression;
+use weir_connector_api::connector::OutputLocation;
+pub use weir_connector_api::job_files::resolved;
+use weir_connector_api::{OperatorError, Result, SinkState};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::key_hash::has_hash;
 use weir_core::{Settings, data_type};
@@ -18,9 +21,6 @@ use weir_formats::protobuf::{MessageType, delimited::DelimitedEncoder};
 use weir_formats::spelling::Spelling;
 use weir_formats::text::can_write;
 use weir_formats::{Encode, raw};
-use weir_operator_api::connector::OutputLocation;
-pub use weir_operator_api::job_files::resolved;
-use weir_operator_api::{OperatorError, Result, SinkState};
 use weir_s3::S3Options;
 use weir_s3::address::Cloud;
 

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use weir_connector_api::division::{Division, Share, Shares};
+use weir_connector_api::{OperatorError, Result, SinkState};
 use weir_core::{AttemptNumber, FencingToken, SubtaskIndex, Value};
-use weir_operator_api::division::{Division, Share, Shares};
-use weir_operator_api::{OperatorError, Result, SinkState};
 
 use crate::names::PartId;
 use crate::success::WaitingPartitions;
@@ -348,8 +348,7 @@ mod tests {
                 saved.covered.cover(token(1, 1), SubtaskIndex(subtask), 3);
                 state(subtask, &saved)
             }));
-            let sink = crate::sink::FileSink::default();
-            let divided = weir_testkit::sink_contract::divided(&sink, &states, parallelism);
+            let divided = weir_testkit::sink_contract::divided(|of| Some(divide(of)), &states, parallelism);
             assert!(format!("{divided:?}").len() < 3 * format!("{states:?}").len());
             let read = |states: &[SinkState]| FileSinkState::of_restored(own("m"), states).expect("ours");
             assert_eq!(read(&divided[0]), read(&states));

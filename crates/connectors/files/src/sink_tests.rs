@@ -8,17 +8,17 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Float64Array, Int8Array, RecordBatch, StringArray};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use expect_test::expect;
+use weir_connector_api::sink::{SinkCommitter, SinkState};
+use weir_connector_api::{
+    CommitContext, CommitControl, Committable, CommittedCut, Gauges, MemoryBudget, PreparedItem,
+    PreparedOutput, SinkContext, SinkCut, SinkFactory, SinkLeftovers, SinkWriter, SystemClock,
+};
 use weir_core::batch::change_field;
 use weir_core::{
     AttemptNumber, Batch, CheckpointId, FencingToken, Incarnation, JobId, KeyGroupRange, OperatorUid,
     Settings, SinkInput, SubtaskIndex, Value,
 };
-use weir_operator_api::sink::{SinkCommitter, SinkState};
-use weir_operator_api::{
-    CommitContext, CommitControl, Committable, CommittedCut, Gauges, MemoryBudget, PreparedItem,
-    PreparedOutput, SinkContext, SinkCut, SinkFactory, SinkLeftovers, SinkWriter, SystemClock,
-};
-use weir_testkit::MemoryLog;
+use weir_testkit::{MemoryLog, TestSink};
 
 use super::FileSink;
 use super::commit::{FileCommit, JoinedFile};
@@ -105,8 +105,14 @@ pub(super) fn as_committables(prepared: PreparedOutput) -> Vec<Committable> {
     (0..).zip(prepared.items).map(committable).collect()
 }
 
+/// A committer that publishes into any directory.
 pub(super) async fn committer() -> Box<dyn SinkCommitter> {
-    committer_of(&SettingsMap::new()).await
+    let access = SINK.access(weir_s3::S3Options::default());
+    Box::new(crate::committer::FileCommitter {
+        access,
+        settings: None,
+        context: commit_context(&SettingsMap::new()),
+    })
 }
 
 /// What the engine orders when the job has finished.
@@ -116,7 +122,11 @@ async fn sweep(settings: &SettingsMap) {
 }
 
 pub(super) async fn committer_of(settings: &SettingsMap) -> Box<dyn SinkCommitter> {
-    let context = CommitContext {
+    SINK.committer(commit_context(settings)).await.expect("opens")
+}
+
+fn commit_context(settings: &SettingsMap) -> CommitContext {
+    CommitContext {
         job: JobId(0xdb),
         sink: "out".into(),
         settings: settings.clone(),
@@ -127,8 +137,7 @@ pub(super) async fn committer_of(settings: &SettingsMap) -> Box<dyn SinkCommitte
         control: CommitControl::default(),
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(SystemClock::default()),
-    };
-    SINK.committer(context).await.expect("opens")
+    }
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {

@@ -25,14 +25,15 @@ use std::io;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SettingsMap, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{
+    OperatorError, ReaderContext, Result, SettingsMap, Source, SourceFactory, SourceReader, Split,
+};
 use weir_core::batch::is_changing;
-use weir_core::{OperatorUid, Settings, SplitIndex, Value};
-use weir_formats::convert::Conversion;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::rehearsal::RehearsalInput;
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split};
+use weir_core::{Settings, SplitIndex, Value};
 
 use crate::confine::check_split;
 use crate::enumerate::{FilePiece, discover, enumerate};
@@ -43,43 +44,48 @@ use crate::settings::SourceSettings;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FileSource;
 
-weir_connector_kit::source_factory!(FileSource, SourceSettings);
+impl SourceFactory for FileSource {
+    fn kind(&self) -> &'static str {
+        "file_source"
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn configure_checked(&self, settings: &SettingsMap) -> Result<Box<dyn Source>> {
+        Ok(Box::new(SourceSettings::of_checked(&self.kind().into(), settings)?))
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(self)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = FileSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        takes_store_keys: |settings| {
-            settings
-                .texts("path")
-                .is_some_and(|paths| paths.iter().any(|path| weir_s3::address::is_bucket(path)))
-        },
-        ignores_parse_errors: |settings| Conversion::read(settings) == Conversion::FlinkOrNull,
-        confirms_caught_up: true,
-        ..SourceKind::new("file_source", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(_: &FileSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
-    }
-
-    fn replay(factory: &FileSource) -> Option<&dyn Replay> {
-        Some(factory)
-    }
-
-    fn describe(self) -> SourceProperties {
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        // A round finds its new files before it starts, and none later.
+        let discovery_interval =
+            if self.round.is_some() { Some(Duration::from_secs(3600)) } else { self.watch };
         SourceProperties {
-            schema: self.output(),
-            is_bounded: self.watch.is_none(),
             // A wrong value makes a bad record even in a column that nobody reads.
             can_project: false,
             // The changes of a row may be in any file, and must stay in order.
             parallelism_max: is_changing(&self.schema).then_some(1),
+            discovery_interval,
+            takes_store_keys: self.paths.iter().any(|path| weir_s3::address::is_bucket(path)),
+            ignores_parse_errors: self.format.ignores_parse_errors(),
+            confirms_caught_up: true,
+            ..SourceProperties::new(self.output(), self.watch.is_none())
         }
     }
 
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         if let Some(round) = &self.round {
             let split =
                 |(index, description)| Split { index: SplitIndex(index), description, position: None };
@@ -89,12 +95,7 @@ impl ConfiguredSource for SourceSettings {
         listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
     }
 
-    fn discovery_interval(&self) -> Option<Duration> {
-        // A round finds its new files before it starts, and none later.
-        if self.round.is_some() { Some(Duration::from_secs(3600)) } else { self.watch }
-    }
-
-    async fn discover(self, known: Vec<Value>) -> Result<Vec<Value>> {
+    async fn discover(self: Box<Self>, known: Vec<Value>) -> Result<Vec<Value>> {
         if let Some(round) = &self.round {
             return round.discover(&known);
         }
@@ -102,11 +103,15 @@ impl ConfiguredSource for SourceSettings {
         listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         descriptions.iter().try_for_each(|piece| check_split(&self.paths, &FilePiece::of_value(piece)?.path))
     }
 
-    async fn restore_warnings(self, finished: Vec<Split>, unfinished: Vec<Split>) -> Result<Vec<String>> {
+    async fn restore_warnings(
+        self: Box<Self>,
+        finished: Vec<Split>,
+        unfinished: Vec<Split>,
+    ) -> Result<Vec<String>> {
         if self.round.is_some() {
             return Ok(Vec::new());
         }
@@ -114,16 +119,12 @@ impl ConfiguredSource for SourceSettings {
         listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        crate::rehearsal::input(rehearsal).await
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        crate::rehearsal::input(request).await
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(FileReader::new(self, context)?))
-    }
-
-    fn configure_checked(_: &FileSource, uid: &OperatorUid, given: &SettingsMap) -> Result<Self> {
-        Self::of_checked(uid, given)
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(FileReader::new(*self, context)?))
     }
 }
 
@@ -139,7 +140,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use weir_core::RetryHint;
-    use weir_operator_api::SourceFactory;
+    use weir_testkit::TestSource;
 
     use super::*;
 
@@ -153,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     async fn restore_needs_a_path_that_names_the_unfinished_files() {
-        let (directory, uid) = (tempfile::tempdir().expect("a directory"), OperatorUid::from("in"));
+        let directory = tempfile::tempdir().expect("a directory");
         let reading = |name: &str| {
             let path = directory.path().join(name);
             std::fs::write(&path, "{}\n").expect("writes");
@@ -161,9 +162,10 @@ mod tests {
             let path = Value::from(path.to_str().expect("UTF-8"));
             BTreeMap::from([("path".to_owned(), path), ("schema".to_owned(), schema)])
         };
-        let splits = FileSource.enumerate(&uid, &reading("a.json"), 1).await.expect("lists");
+        let splits = FileSource.configured(&reading("a.json")).enumerate(1).await.expect("lists");
         let open: Vec<Value> = splits.into_iter().map(|split| split.description).collect();
-        let refusal = |name| FileSource.check_restore(&uid, &reading(name), &open).err().map(|why| why.code);
+        let refusal =
+            |name| FileSource.configured(&reading(name)).check_restore(&open).err().map(|why| why.code);
         assert_eq!([refusal("a.json"), refusal("b.json")], [None, Some("restore-path")]);
     }
 }

@@ -7,8 +7,9 @@ use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use expect_test::{Expect, expect};
 use tempfile::TempDir;
-use weir_core::{ErrorDomain, OperatorUid, SplitIndex, Value};
-use weir_operator_api::{SourceEvent, SourceFactory, Split};
+use weir_connector_api::{SourceEvent, Split};
+use weir_core::{ErrorDomain, SplitIndex, Value};
+use weir_testkit::TestSource;
 
 use super::FileSource;
 use super::source_tests::{context, gzip, lines, read_all, runtime, settings, splits};
@@ -211,7 +212,6 @@ fn d5_watched_directory_gives_new_files_as_new_splits() {
     // A rate, because a reader without files at the start once had one of 0.
     let rate = ("rate", Value::Integer(1_000_000));
     let settings = settings(directory.path(), &[more(&[JSON, ("watch", "1 s")]), vec![rate]].concat());
-    let uid = OperatorUid::from("in");
     runtime().block_on(async {
         assert_eq!(splits(&settings, 2).await.expect("an empty directory is no error"), []);
         let mut reader = FileSource.reader(context(&settings, Vec::new(), 100)).await.expect("opens");
@@ -220,7 +220,7 @@ fn d5_watched_directory_gives_new_files_as_new_splits() {
             let name = format!("{}.json", 9 - round);
             std::fs::write(directory.path().join(&name), lines(round..round + 1)).expect("writes");
             symlink(&name, directory.path().join(format!("link-{round}"))).expect("links");
-            let found = FileSource.discover(&uid, &settings, known.clone()).await.expect("lists");
+            let found = FileSource.configured(&settings).discover(known.clone()).await.expect("lists");
             assert_eq!(found.len(), 1, "{found:?}");
             let (index, description) = (SplitIndex(round as u32), found[0].clone());
             let split = Split { index, description, position: None };
@@ -238,7 +238,7 @@ fn d5_watched_directory_gives_new_files_as_new_splits() {
             assert!(ended.is_none(), "it waits for more: {ended:?}");
         }
         assert_eq!(numbers, [0, 1, 2]);
-        assert_eq!(FileSource.discover(&uid, &settings, known).await.expect("lists"), []);
+        assert_eq!(FileSource.configured(&settings).discover(known).await.expect("lists"), []);
     });
 }
 
@@ -288,7 +288,7 @@ fn delimiter_may_end_all_rows_or_the_header_but_not_one_row() {
 fn restore_warns_of_appended_lines_and_new_files_that_it_does_not_read() {
     let directory =
         directory(&[("a.json", lines(0..2).as_bytes()), ("blank.json", b"\n"), ("empty.json", b"")]);
-    let (settings, uid) = (settings(directory.path(), &more(&[JSON])), OperatorUid::from("in"));
+    let settings = settings(directory.path(), &more(&[JSON]));
     runtime().block_on(async {
         let mut known = splits(&settings, 1).await.expect("lists");
         let context = weir_testkit::source_contract::context(&settings, known.clone(), 3, 100);
@@ -297,7 +297,7 @@ fn restore_warns_of_appended_lines_and_new_files_that_it_does_not_read() {
         for (split, at) in known.iter_mut().zip(reader.positions().expect("it has them")) {
             split.position = at.position;
         }
-        let warnings = || FileSource.restore_warnings(&uid, &settings, known.clone(), Vec::new());
+        let warnings = || FileSource.configured(&settings).restore_warnings(known.clone(), Vec::new());
         assert_eq!(warnings().await.expect("lists"), [""; 0]);
         for name in ["a.json", "empty.json", "new.json"] {
             std::fs::write(directory.path().join(name), lines(0..3)).expect("writes");

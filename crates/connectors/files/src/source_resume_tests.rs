@@ -4,8 +4,9 @@ use std::io::Write;
 use std::path::Path;
 
 use proptest::prelude::*;
+use weir_connector_api::{OperatorError, Split};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, SourceFactory, Split};
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, context, read, resume};
 
 use super::FileSource;
@@ -24,7 +25,7 @@ fn settings(path: &Path, more: &[(&str, Value)]) -> SettingsMap {
 }
 
 pub(super) async fn splits(settings: &SettingsMap, parallelism: u32) -> Vec<Split> {
-    FileSource.enumerate(&"source".into(), settings, parallelism).await.expect("lists")
+    FileSource.configured(settings).enumerate(parallelism).await.expect("lists")
 }
 
 pub(super) fn compressed(text: &[u8], ending: &str) -> Vec<u8> {

@@ -2,7 +2,7 @@
 //! compressed or restored, or a message that names the cause.
 
 use weir_core::Value;
-use weir_operator_api::SourceFactory;
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, context, read};
 
 use super::FileSource;

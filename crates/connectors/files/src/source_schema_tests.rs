@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use weir_core::Value;
-use weir_operator_api::SourceFactory;
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{SettingsMap, SourceOutput, context, read, resume};
 
 use super::FileSource;

@@ -11,11 +11,11 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use expect_test::{Expect, expect};
 use proptest::prelude::*;
-use weir_core::{Clock, ErrorDomain, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
-use weir_operator_api::{
-    BadRecord, Gauges, MemoryBudget, ReaderContext, Result, SourceEvent, SourceFactory, Split, SplitStart,
-    SystemClock,
+use weir_connector_api::{
+    BadRecord, Gauges, MemoryBudget, ReaderContext, Result, SourceEvent, Split, SplitStart, SystemClock,
 };
+use weir_core::{Clock, ErrorDomain, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::SleepClock;
 
 use super::FileSource;
@@ -50,11 +50,12 @@ pub(super) fn context(settings: &SettingsMap, splits: Vec<Split>, batch_rows: us
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(SystemClock::default()),
         gauges: Gauges::default(),
+        log_seat: None,
     }
 }
 
 pub(super) async fn splits(settings: &SettingsMap, parallelism: u32) -> Result<Vec<Split>> {
-    FileSource.enumerate(&OperatorUid::from("in"), settings, parallelism).await
+    FileSource.configured(settings).enumerate(parallelism).await
 }
 
 /// All events of a reader of all splits.

@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use weir_operator_api::{CommitControl, Result};
+use weir_connector_api::{CommitControl, Result};
 
 use crate::join::PartJoiner;
 use crate::names::{HiddenFileKind, read_hidden, whole_name};

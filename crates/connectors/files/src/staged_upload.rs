@@ -13,7 +13,7 @@
 
 use std::path::{Path, PathBuf};
 
-use weir_operator_api::{CommitControl, OperatorError, Result};
+use weir_connector_api::{CommitControl, OperatorError, Result};
 
 use crate::bucket::{Bucket, FinishedUpload};
 use crate::join::PartJoiner;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use weir_operator_api::{CommitControl, OperatorError, Result};
+use weir_connector_api::{CommitControl, OperatorError, Result};
 
 use crate::bucket::{Bucket, BucketAccess, FinishedUpload, ObjectUpload};
 use crate::part::{create_directory, sink_io, sync_directory};

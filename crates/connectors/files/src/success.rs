@@ -12,14 +12,14 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use weir_connector_api::text::read_timestamp;
+use weir_connector_api::{Gauges, Result};
 use weir_connector_spec::Setting;
 use weir_connector_spec::Takes::{self, Choice, Text, Texts};
 use weir_connector_spec::setting;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::{EventTime, Settings};
 use weir_formats::notation::time_by_pattern;
-use weir_operator_api::text::read_timestamp;
-use weir_operator_api::{Gauges, Result};
 
 use crate::options::SINK;
 use crate::part::{sink_io, sync_directory};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use weir_connector_api::text::read_timestamp;
+use weir_connector_api::{SinkContext, SinkCut, SinkState, SinkWriter};
 use weir_core::{Batch, CheckpointId, EventTime, Settings, SubtaskIndex, Value};
-use weir_operator_api::text::read_timestamp;
-use weir_operator_api::{SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter};
-use weir_testkit::FakeClock;
 use weir_testkit::sink_contract::context;
 use weir_testkit::source_contract::SettingsMap;
+use weir_testkit::{FakeClock, TestSink};
 
 use crate::FileSink;
 use crate::sink_tests::{as_committables, committer_of, settings};

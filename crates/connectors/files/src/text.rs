@@ -3,12 +3,12 @@
 
 use arrow_array::RecordBatch;
 use arrow_select::filter::filter_record_batch;
+use weir_connector_api::equal_items::{EqualItems, reason_with_place, with_place};
+use weir_connector_api::{BadRecord, OperatorError, Result};
 use weir_core::{ProvenanceBuilder, SourceRecord};
 use weir_formats::csv::{blank_lines, ends_with_totals};
 use weir_formats::json::values::before_value;
 use weir_formats::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, DecodePosition, DecodedArray, too_long};
-use weir_operator_api::equal_items::{EqualItems, reason_with_place, with_place};
-use weir_operator_api::{BadRecord, OperatorError, Result};
 
 use crate::blocks::{BlockOptions, Framing, OversizedLine, TextBlock, TextBlocks};
 use crate::enumerate::FilePiece;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_operator_api::{Result, Split};
+use weir_connector_api::{Result, Split};
 
 use crate::enumerate::{FilePiece, NOT_FOUND, discover, files};
 use crate::position::FilePosition;

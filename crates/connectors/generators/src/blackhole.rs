@@ -11,16 +11,16 @@ use std::sync::Arc;
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_connector_kit::nothing::NothingToCommit;
-use weir_core::{Batch, Clock, Settings, SinkInput};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::sink::{SinkCommitter, SinkReport};
-use weir_operator_api::{
-    BadRecord, CommitContext, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory, SinkWriter,
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::{
+    BadRecord, PreparedOutput, Result, Sink, SinkContext, SinkCut, SinkFactory, SinkWriter,
 };
+
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::sink::SinkReport;
+use weir_core::{Batch, Clock, Settings, SinkInput};
 
 use crate::totals;
 
@@ -28,41 +28,43 @@ use crate::totals;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BlackholeSink;
 
-#[async_trait]
 impl SinkFactory for BlackholeSink {
     fn kind(&self) -> &'static str {
         "blackhole"
+    }
+
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(*self))
     }
 
     fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
         Some(Places::default())
     }
 
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for BlackholeSink {
     fn describe(&self, _settings: &Settings<'_>, _input: &Schema) -> Option<SinkProperties> {
         Some(SinkProperties { takes: SinkInput::AnyChanges, ..SinkProperties::default() })
-    }
-
-    fn restarts_by_subtask(&self) -> bool {
-        true
     }
 
     fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
         Some(division.to_first(None))
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let totals = totals::restored(&context)?;
         let latencies = std::array::from_fn(|bucket| totals.get(&name_of(bucket)).copied().unwrap_or(0));
         let rows = totals.get(ROWS).copied().unwrap_or(0);
         Ok(Box::new(BlackholeWriter { clock: context.clock, rows, latencies }))
     }
 
-    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
         Ok(Outlook::local())
-    }
-
-    async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(NothingToCommit))
     }
 }
 

@@ -13,18 +13,18 @@
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_connector_kit::nothing::NothingToCommit;
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::{
+    BadRecord, PreparedOutput, Result, Sink, SinkContext, SinkCut, SinkFactory, SinkWriter,
+};
+
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::sink::SinkReport;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Settings, SinkInput};
 use weir_formats::text::{TimeStyle, can_write, text_columns};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::division::{Division, Shares};
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::sink::{SinkCommitter, SinkReport};
-use weir_operator_api::{
-    BadRecord, CommitContext, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory, SinkWriter,
-};
 
 use crate::totals;
 
@@ -32,16 +32,26 @@ use crate::totals;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HashSink;
 
-#[async_trait]
 impl SinkFactory for HashSink {
     fn kind(&self) -> &'static str {
         "hash"
+    }
+
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(*self))
     }
 
     fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
         Some(Places::default())
     }
 
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for HashSink {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         settings.text("label");
         for field in input.fields().iter().filter(|field| !can_write(field.data_type())) {
@@ -51,27 +61,19 @@ impl SinkFactory for HashSink {
         Some(SinkProperties { takes: SinkInput::FullChanges, ..SinkProperties::default() })
     }
 
-    fn restarts_by_subtask(&self) -> bool {
-        true
-    }
-
     fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
         Some(division.to_first(None))
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let totals = totals::restored(&context)?;
         let total = |name: &str| totals.get(name).copied().unwrap_or(0);
         let (inserts, retracts, value) = (total(INSERTS), total(RETRACTS), total(VALUE));
         Ok(Box::new(HashWriter { inserts, retracts, value, text: Vec::new() }))
     }
 
-    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
         Ok(Outlook::local())
-    }
-
-    async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
-        Ok(Box::new(NothingToCommit))
     }
 }
 

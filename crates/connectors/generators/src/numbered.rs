@@ -6,6 +6,9 @@ use std::future::pending;
 use arrow_array::RecordBatch;
 use arrow_schema::{Field, Schema};
 use async_trait::async_trait;
+use weir_connector_api::{
+    BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
+};
 use weir_connector_kit::pace::Pacer;
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_connector_spec::Kind;
@@ -13,9 +16,6 @@ use weir_core::settings::nearest;
 use weir_core::{Batch, Settings, SplitIndex, Value};
 use weir_formats::column::ColumnBuilder;
 use weir_formats::text::read_timestamp;
-use weir_operator_api::{
-    BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
-};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::rebuild::rows_max;

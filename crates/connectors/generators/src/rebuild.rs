@@ -2,11 +2,10 @@
 //! speed. Nothing expires.
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::SettingsMap;
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{Result, SettingsMap, Split};
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_core::{Settings, SplitIndex};
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{Result, Split};
 
 /// How many rows of a split come before its position.
 pub(crate) type RowsBefore = fn(&Split) -> u64;
@@ -62,8 +61,8 @@ impl Replay for GeneratorReplay {
 
 #[cfg(test)]
 mod tests {
+    use weir_connector_api::SourceFactory;
     use weir_core::Value;
-    use weir_operator_api::SourceFactory;
     use weir_testkit::replay_contract::SourceRun;
 
     use crate::datagen::DatagenSource;

@@ -1,7 +1,7 @@
 //! Encodes the totals of sinks that only count as state of a checkpoint (pure).
 
+use weir_connector_api::{OperatorError, Result, SinkContext, SinkReport};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result, SinkContext, SinkReport};
 
 /// Encodes totals for a checkpoint, as text: not every 64-bit number survives as a JSON number.
 pub fn to_value(totals: &SinkReport) -> Value {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use reqwest::{Response, StatusCode, Url};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_core::Clock;
 use weir_core::address::AddressGuard;
 use weir_http::{Builder, GuardedClient, Proxies};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::queue::{Answer, Request};
 use crate::secrets::{Secrets, origin};

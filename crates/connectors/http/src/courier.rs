@@ -8,9 +8,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use weir_connector_api::{BufferShare, Gauges};
 use weir_core::random::{Random, SplitMix64};
 use weir_core::{Clock, OperatorUid, metric};
-use weir_operator_api::{BufferShare, Gauges};
 
 use crate::client::Client;
 use crate::queue::{Answer, NextRequest, Queue};

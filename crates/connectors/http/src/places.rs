@@ -1,7 +1,7 @@
 //! The server of a webhook (pure). Its path and query are left out, since they often are the secret.
 
+use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
 use weir_core::Settings;
-use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 
 use crate::secrets::origin;
 

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use reqwest::Url;
+use weir_connector_api::OperatorError;
+use weir_connector_api::json_rows::write_quoted;
 use weir_connector_kit::guard::RESTORE_PATH;
 use weir_connector_kit::secret;
-use weir_operator_api::OperatorError;
-use weir_operator_api::json_rows::write_quoted;
 
 /// Stands before and after a reference in the body of a request. JSON escapes control characters.
 pub const MARK: u8 = 1;

@@ -27,17 +27,18 @@ use async_trait::async_trait;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
-use weir_connector_kit::configured::{ConfiguredSink, SinkKind};
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::{
+    BackgroundDelivery, BadRecord, JsonRows, OperatorError, PreparedOutput, Result, Sink, SinkContext,
+    SinkCut, SinkFactory, SinkWriter,
+};
 use weir_connector_kit::guard::hosts;
 use weir_core::address::{AddressGuard, Reach};
 use weir_core::random::SplitMix64;
 use weir_core::{Batch, Provenance, Settings, SinkInput, key_hash};
 use weir_formats::text::can_write;
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::{
-    BackgroundDelivery, BadRecord, JsonRows, OperatorError, PreparedOutput, Result, SinkContext, SinkCut,
-    SinkWriter,
-};
 
 use crate::client::{ADDRESS, Client};
 use crate::courier::{Courier, SharedQueue};
@@ -77,34 +78,47 @@ struct ConfiguredHttpSink {
     guard: Result<AddressGuard, String>,
 }
 
-weir_connector_kit::sink_factory!(HttpSink, ConfiguredHttpSink);
-
-#[async_trait]
-impl ConfiguredSink for ConfiguredHttpSink {
-    type Factory = HttpSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        divide_state: |division| Some(state::divide(division)),
-        rescale_risk: Some(|sink| sink.settings.key_columns.is_empty().then_some(KEYS_MAY_CHANGE)),
-        ..SinkKind::new("http_sink", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(factory: &HttpSink, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self { settings: HttpSettings::read(settings)?, guard: factory.guard.clone() })
+impl SinkFactory for HttpSink {
+    fn kind(&self) -> &'static str {
+        "http_sink"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        let read = self.settings;
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(ConfiguredHttpSink {
+            settings: HttpSettings::read(settings)?,
+            guard: self.guard.clone(),
+        }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+}
+
+#[async_trait]
+impl Sink for ConfiguredHttpSink {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        let read = &self.settings;
         read.check_columns(settings, input);
         for field in input.fields().iter().filter(|field| !can_write(field.data_type())) {
             let (name, data_type) = (field.name(), field.data_type());
             settings.problem("", format!("column '{name}' of type {data_type} cannot be written as JSON"));
         }
-        let partition_by = (!read.order_columns.is_empty()).then_some(read.order_columns);
-        Some(SinkProperties { takes: SinkInput::NewRows, partition_by, ..SinkProperties::default() })
+        let partition_by = (!read.order_columns.is_empty()).then(|| read.order_columns.clone());
+        let rescale_risk = read.key_columns.is_empty().then_some(KEYS_MAY_CHANGE);
+        Some(SinkProperties {
+            takes: SinkInput::NewRows,
+            partition_by,
+            rescale_risk,
+            ..SinkProperties::default()
+        })
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(state::divide(division))
+    }
+
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let guard = self.guard.map_err(|reason| OperatorError::user(ADDRESS, reason))?;
         let settings = self.settings;
         let template = Template::read(settings.body.as_ref(), &context.input)

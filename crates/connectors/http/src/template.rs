@@ -7,11 +7,11 @@
 
 use arrow_array::RecordBatch;
 use arrow_schema::{ArrowError, Schema};
+use weir_connector_api::json_rows::{write_quoted, write_value};
+use weir_connector_api::text::{TextColumn, TimeStyle, write_float};
 use weir_core::Value;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
-use weir_operator_api::json_rows::{write_quoted, write_value};
-use weir_operator_api::text::{TextColumn, TimeStyle, write_float};
 
 use crate::secrets::{MARK, TextPart, parts};
 

@@ -13,15 +13,14 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use proptest::prelude::*;
+use weir_connector_api::{
+    BadRecord, MemoryBudget, PreparedOutput, SinkContext, SinkCut, SinkState, SinkWriter, SystemClock,
+};
 use weir_core::address::{AddressGuard, Reach};
 use weir_core::{Batch, CheckpointId, Clock, Value};
-use weir_operator_api::{
-    BadRecord, MemoryBudget, PreparedOutput, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
-    SystemClock,
-};
-use weir_testkit::FakeClock;
 use weir_testkit::sink_contract::{SinkHarness, batch, context, script};
 use weir_testkit::source_contract::SettingsMap;
+use weir_testkit::{FakeClock, TestSink};
 
 use super::HttpSink;
 
@@ -415,8 +414,8 @@ async fn address_is_checked_again_at_every_connection() {
     let webhook = Webhook::start().await;
     let url = webhook.url.replace("127.0.0.1", "localhost");
     let settings = SettingsMap::from([("url".to_owned(), url.as_str().into())]);
-    let settings = weir_connector_kit::configured::checked(&settings, super::settings::HttpSettings::read)
-        .expect("right");
+    let settings =
+        weir_connector_api::checked(&settings, super::settings::HttpSettings::read).expect("right");
     let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
     let guard = AddressGuard::new(Reach::Public, "").expect("no networks");
     let client = super::client::Client::new(settings, guard, clock).expect("a client");

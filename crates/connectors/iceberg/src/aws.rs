@@ -5,9 +5,9 @@
 
 use reqwest::Url;
 use weir_aws::{OwnKey, Signing, amazon_service};
+use weir_connector_api::catalog::Properties;
 use weir_connector_spec::Declared;
 use weir_core::Settings;
-use weir_operator_api::catalog::Properties;
 use weir_s3::S3Environment;
 use weir_s3::address::{canonical, is_s3};
 

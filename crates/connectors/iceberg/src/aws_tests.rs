@@ -6,9 +6,9 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use weir_connector_api::catalog::{CatalogFactory, CatalogTable, Properties, TableCatalog};
+use weir_connector_api::{Result, SystemClock};
 use weir_connector_spec::written_secret::carried;
-use weir_operator_api::catalog::{CatalogFactory, CatalogTable, Properties, TableCatalog};
-use weir_operator_api::{Result, SystemClock};
 use weir_s3::S3Environment;
 
 use crate::catalog::{Backend, Table};

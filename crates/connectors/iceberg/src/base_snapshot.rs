@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use weir_operator_api::{CommitContext, CommittedCut, Result, target};
+use weir_connector_api::{CommitContext, CommittedCut, Result, target};
 
 use crate::catalog::{Catalog, TRIES_MAX, Table};
 use crate::marker::{self, Marker, SnapshotName};

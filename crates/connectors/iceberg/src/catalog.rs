@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use iceberg::spec::{SnapshotRef, TableMetadata};
 use serde::Deserialize;
 use serde_json::Value as Json;
-use weir_operator_api::catalog::Properties;
-use weir_operator_api::{OperatorError, Result, SystemClock, job_files};
+use weir_connector_api::catalog::Properties;
+use weir_connector_api::{OperatorError, Result, SystemClock, job_files};
 use weir_s3::address::Cloud;
 
 use crate::access::Access;

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use iceberg::spec::{ManifestStatus, SnapshotRef};
 use serde_json::json;
+use weir_connector_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 use weir_core::error::report;
-use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 use weir_s3::S3Environment;
 
 use crate::base_snapshot::{self, Base};

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use arrow_array::BooleanArray;
 use arrow_select::filter::filter_record_batch;
 use iceberg::spec::{DataFile, Operation};
+use weir_connector_api::{CommitContext, Result};
 use weir_core::RetryHint;
 use weir_core::error::report;
 use weir_file_store::merges::{FileFigures, TARGETS_PER_ROUND, merges};
-use weir_operator_api::{CommitContext, Result};
 
 use crate::catalog::{Catalog, TRIES_MAX, Table};
 use crate::columns::{Conversion, is_writable};

@@ -17,8 +17,8 @@ use parquet::file::metadata::ParquetMetaData;
 use parquet::file::statistics::Statistics;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use weir_connector_api::Result;
 use weir_file_store::ParquetEncoder;
-use weir_operator_api::Result;
 
 use crate::partition::Partition;
 

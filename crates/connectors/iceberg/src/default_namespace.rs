@@ -1,7 +1,7 @@
 //! Finds `default_database.users` for a table that SQL calls `north.users`. Stored splits can belong to that
 //! table, and a script whose own table is missing may mean it.
 
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::access::Access;
 use crate::catalog::{Catalog, Table};

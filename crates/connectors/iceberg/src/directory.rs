@@ -13,10 +13,10 @@ use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, SortOrder, TableMetadata, TableMetadataBuilder, UnboundPartitionSpec};
 use serde_json::{Value as Json, from_slice, from_value, json};
 use uuid::Uuid;
+use weir_connector_api::catalog::Properties;
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_core::Clock;
 use weir_core::error::report;
-use weir_operator_api::catalog::Properties;
-use weir_operator_api::{OperatorError, Result, SystemClock};
 use weir_s3::address::is_bucket;
 
 use crate::access::Access;

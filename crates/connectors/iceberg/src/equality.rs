@@ -13,7 +13,7 @@ use arrow_schema::{Field, Schema};
 use hashbrown::HashTable;
 use iceberg::spec::{SchemaRef, Struct, StructType, Type};
 use roaring::RoaringTreemap;
-use weir_operator_api::{Reservation, Result};
+use weir_connector_api::{Reservation, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::columns::{Conversion, MappedNames, stored};

@@ -5,8 +5,8 @@ use std::fmt::{self, Display};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result};
 
 /// A row that the table, or the declared schema, cannot hold.
 pub const BAD_RECORD: &str = "bad-record-iceberg";

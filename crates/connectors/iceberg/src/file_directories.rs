@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use uuid::Uuid;
+use weir_connector_api::SystemClock;
 use weir_core::Clock;
 use weir_core::error::report;
-use weir_operator_api::SystemClock;
 
 use crate::catalog::Table;
 use crate::store::Store;

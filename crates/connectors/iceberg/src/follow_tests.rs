@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use serde_json::json;
+use weir_connector_api::promotion::OnMirror;
+use weir_connector_api::{Result, SourceEvent, SourceReader, Split};
 use weir_core::{Settings, Value};
-use weir_operator_api::promotion::OnMirror;
-use weir_operator_api::{Result, SourceEvent, SourceFactory, SourceReader, Split};
 use weir_testkit::rules::{Migration, SourceCheck};
 use weir_testkit::source_contract::{self, ReadAttempt, lines};
-use weir_testkit::{Fault, FaultProxy, IcebergCatalog, schema};
+use weir_testkit::{Fault, FaultProxy, IcebergCatalog, TestSource, schema};
 
 use crate::directory_tests::in_directory;
 use crate::source_settings::TABLE_SCAN;
@@ -116,9 +116,11 @@ async fn every_start_gives_its_rows_and_then_the_new_ones() {
     assert_eq!(range.with("end_snapshot_id", made[2].snapshot_id()).rows(N).await, ["3", "4"]);
     let backwards = range.with("end_snapshot_id", made[0].snapshot_id());
     assert_fails(backwards.splits(1).await, "iceberg-table", "in the history");
-    assert!(table.source().input_warnings(&streaming(&table).settings).await[0].contains(TABLE_SCAN));
+    assert!(
+        table.source().configured(&streaming(&table).settings).input_warnings().await[0].contains(TABLE_SCAN)
+    );
     let batch = [range.splits(1).await.unwrap().remove(0).description];
-    let restored = table.source().check_restore(&"in".into(), &streaming(&table).settings, &batch);
+    let restored = table.source().configured(&streaming(&table).settings).check_restore(&batch);
     assert_fails(restored, "state-incompatible", "was not streaming");
 }
 
@@ -132,7 +134,7 @@ async fn stopping_after_any_row_changes_nothing() {
     }
     let range = table.with("schema", list(N)).with("start_timestamp_ms", 0);
     for source in [from(&table, "earliest_snapshot"), from(&table, "latest_snapshot_exclusive"), range] {
-        let input = source.source().rehearsal_input(&"in".into(), &source.settings, 2).await.unwrap();
+        let input = source.source().rehearsal_input(&source.settings, 2).await.unwrap();
         let attempts = vec![ReadAttempt { parallelism: 2, batch_rows: 1, events: 1 }; 12];
         let read =
             source_contract::check(&source.source(), &source.settings, input.splits, None, &attempts).await;
@@ -172,7 +174,8 @@ async fn follower_stops_where_it_would_miss_rows() {
     let standby = async |of: &Follower| {
         table
             .source()
-            .resume_at_standby(&"in".into(), &of.table.settings, &mut of.saved(), OnMirror::Refuse)
+            .configured(&of.table.settings)
+            .resume_at_standby(&mut of.saved(), OnMirror::Refuse)
             .await
     };
     standby(&follower).await.expect("has its snapshot");

@@ -2,8 +2,8 @@
 
 use iceberg::spec::{Manifest, ManifestFile};
 use serde_json::{Value as Json, json};
-use weir_operator_api::{CommittedCut, SinkFactory};
-use weir_testkit::{Fault, FaultProxy, IcebergCatalog, schema};
+use weir_connector_api::CommittedCut;
+use weir_testkit::{Fault, FaultProxy, IcebergCatalog, TestSink, schema};
 
 use crate::store::Store;
 use crate::test_table::{TestTable, assert_fails, list, pyiceberg};

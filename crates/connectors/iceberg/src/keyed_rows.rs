@@ -9,10 +9,10 @@ use arrow_select::filter::filter_record_batch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use iceberg::spec::Schema;
+use weir_connector_api::{Result, SinkContext};
 use weir_core::Batch;
 use weir_file_store::changes::{Change, Gathered, last_changes};
 use weir_file_store::{PartitionedWriter, RowPlace, TableFiles};
-use weir_operator_api::{Result, SinkContext};
 
 use crate::columns::Conversion;
 use crate::data_file::{self, WrittenFile};

@@ -8,7 +8,7 @@ use iceberg::spec::{
     DataContentType, DataFile, DataFileFormat, Datum, ManifestContentType, ManifestFile, PrimitiveLiteral,
     Struct,
 };
-use weir_operator_api::{BufferShare, MemoryBudget, Result};
+use weir_connector_api::{BufferShare, MemoryBudget, Result};
 
 use crate::scan::{DELETED_PATH_ID, Scan, StoredFile, Task};
 use crate::snapshot::{Layout, NewSnapshot, Removals};

@@ -5,7 +5,7 @@
 use iceberg::io::FileIO;
 use iceberg::spec::{SnapshotRef, TableMetadata};
 use serde_json::{Value as Json, json};
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::catalog::Table;
 use crate::error::blocking;

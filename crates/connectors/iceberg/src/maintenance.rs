@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use iceberg::spec::{ManifestContentType, ManifestFile, ManifestStatus, Operation, SnapshotRef};
 use serde_json::{Value as Json, json};
-use weir_operator_api::{CommitControl, Result};
+use weir_connector_api::{CommitControl, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::{Catalog, Table};

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{CommitContext, CommittedCut, OperatorError, Result};
 use weir_core::{AttemptNumber, CheckpointId, FencingToken};
-use weir_operator_api::{CommitContext, CommittedCut, OperatorError, Result};
 
 use crate::catalog::Table;
 use crate::output::Output;

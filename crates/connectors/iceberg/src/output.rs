@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use iceberg::spec::{PartitionSpec, Schema};
 use serde::{Deserialize, Serialize};
+use weir_connector_api::Result;
 use weir_core::Value;
-use weir_operator_api::Result;
 
 use crate::catalog::Table;
 use crate::data_file::WrittenFile;

@@ -12,8 +12,8 @@ use parquet::arrow::push_decoder::{ParquetPushDecoder, ParquetPushDecoderBuilder
 use parquet::basic::Type as Physical;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaDataPushDecoder};
+use weir_connector_api::Result;
 use weir_formats::parquet::with_counted_rows;
-use weir_operator_api::Result;
 
 use crate::error::blocking;
 use crate::scan::StoredFile;

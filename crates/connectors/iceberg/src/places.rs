@@ -1,8 +1,8 @@
 //! The table of a source or sink, and the servers that it connects to (pure). Only the catalog knows the
 //! table's buckets, so the client of S3 checks those.
 
+use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
 use weir_core::Settings;
-use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 
 use crate::access::{Access, Login};
 use crate::options::SOURCE;

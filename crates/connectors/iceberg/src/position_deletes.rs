@@ -16,7 +16,7 @@ use parquet::errors::ParquetError;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use roaring::RoaringTreemap;
 use uuid::Uuid;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::columns::stored;
 use crate::error::{blocking, unencodable};

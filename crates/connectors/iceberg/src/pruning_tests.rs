@@ -1,11 +1,11 @@
 //! Which files a source skips. It filters no rows, so its output shows the files that it has read.
 
+use weir_connector_api::Split;
+use weir_connector_api::replay::SavedSplit;
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_core::Value;
-use weir_operator_api::replay::SavedSplit;
-use weir_operator_api::{SourceFactory, Split};
-use weir_testkit::schema;
 use weir_testkit::source_contract::{self, SourceOutput};
+use weir_testkit::{TestSource, schema};
 
 use crate::directory_tests::in_directory;
 use crate::error::save;

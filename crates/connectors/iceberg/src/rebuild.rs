@@ -6,11 +6,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, SettingsMap};
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{MemoryBudget, Result, SettingsMap, SourceFactory, Split, checked};
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_core::Settings;
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{MemoryBudget, Result, SourceFactory, Split};
 
 use crate::IcebergSource;
 use crate::catalog::Table;
@@ -21,20 +20,20 @@ use crate::source::{ConfiguredIcebergSource, place_of};
 use crate::source_settings::Start;
 
 impl IcebergSource {
-    fn configured(&self, settings: &SettingsMap) -> Result<ConfiguredIcebergSource> {
-        ConfiguredIcebergSource::configure_checked(self, &"".into(), settings)
+    fn parse_checked(&self, settings: &SettingsMap) -> Result<ConfiguredIcebergSource> {
+        checked(settings, |settings| self.parse(settings))
     }
 
     /// The splits that a round follows, and the table of a follower that the serving run has. A batch that
     /// has ended, or is new, is read as in a new job.
     async fn served_splits(&self, request: ReplayRequest<'_>) -> Result<(ServedSplits, Option<Arc<Table>>)> {
-        let source = self.configured(request.settings)?;
+        let source = self.parse_checked(request.settings)?;
         let mut served = request.served.unwrap_or_default().to_vec();
         let descriptions = Vec::from_iter(served.iter().map(|saved| saved.split.description.clone()));
         let is_new = served.iter().all(|saved| saved.is_finished)
-            || self.check_restore(request.uid, request.settings, &descriptions).is_err();
+            || self.configure_checked(request.settings)?.check_restore(&descriptions).is_err();
         if is_new {
-            let listed = self.enumerate(request.uid, request.settings, 1).await?;
+            let listed = self.configure_checked(request.settings)?.enumerate(1).await?;
             let followers = listed.into_iter().filter(|_| source.settings.is_streaming);
             served = followers.map(|split| SavedSplit { split, is_finished: false }).collect();
         }
@@ -58,7 +57,7 @@ impl IcebergSource {
     }
 
     async fn check(&self, settings: &SettingsMap, splits: &[Split]) -> Result<()> {
-        for cursor in self.configured(settings)?.cursors(splits, (MemoryBudget::unlimited(), 1)).await? {
+        for cursor in self.parse_checked(settings)?.cursors(splits, (MemoryBudget::unlimited(), 1)).await? {
             cursor.check().await?;
         }
         Ok(())
@@ -90,7 +89,7 @@ impl Replay for IcebergSource {
     async fn history(&self, request: ReplayRequest<'_>) -> Result<History> {
         let (served, table) = self.served_splits(ReplayRequest { since_unix_us: None, ..request }).await?;
         let is_snapshot =
-            matches!(self.configured(request.settings)?.settings.start, None | Some(Start::WholeTable));
+            matches!(self.parse_checked(request.settings)?.settings.start, None | Some(Start::WholeTable));
         match (self.check(request.settings, &served.unread().unwrap_or_default()).await, table) {
             (Err(error), Some(table)) if error.code == SNAPSHOT_LOST && !is_snapshot => {
                 let oldest = table.lineage_of(table.metadata.current_snapshot_id()).last();

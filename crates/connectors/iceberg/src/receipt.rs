@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use weir_operator_api::{CommitContext, CommittedCut, OperatorError, Result};
+use weir_connector_api::{CommitContext, CommittedCut, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::catalog::{Catalog, Table};

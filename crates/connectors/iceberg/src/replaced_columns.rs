@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow_schema::Fields;
 use iceberg::spec::Schema;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::columns::Conversion;
 use crate::data_file::{self, WrittenFile};

@@ -10,9 +10,9 @@ use iceberg::spec::TableMetadata;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
+use weir_connector_api::Result;
+use weir_connector_api::catalog::Properties;
 use weir_core::Clock;
-use weir_operator_api::Result;
-use weir_operator_api::catalog::Properties;
 use weir_s3::address::canonical;
 
 use crate::access::Access;

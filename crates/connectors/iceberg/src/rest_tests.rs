@@ -7,9 +7,9 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
+use weir_connector_api::catalog::CatalogFactory;
 use weir_connector_spec::written_secret::carried;
 use weir_core::{Clock, RetryHint, Value};
-use weir_operator_api::catalog::CatalogFactory;
 use weir_s3::S3Environment;
 use weir_testkit::FakeClock;
 

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use weir_connector_api::promotion::{Outlook, PrimarySink, RETIRED, Step, retired};
+use weir_connector_api::{CommitContext, CommittedCut, Result};
 use weir_core::CheckpointId;
-use weir_operator_api::promotion::{Outlook, PrimarySink, RETIRED, Step, retired};
-use weir_operator_api::{CommitContext, CommittedCut, Result};
 use weir_s3::S3Environment;
 
 use crate::catalog::{Catalog, TRIES_MAX, Table};
@@ -16,7 +16,7 @@ use crate::sink_settings::SinkSettings;
 use crate::snapshot::NewSnapshot;
 use crate::store::Store;
 
-/// See [`weir_operator_api::SinkFactory::retire`].
+/// See [`weir_connector_api::Sink::retire`].
 pub async fn retire(
     settings: &SinkSettings,
     primary: &PrimarySink,

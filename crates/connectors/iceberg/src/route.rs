@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use iceberg::spec::Operation;
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{MemoryBudget, OperatorError, Result};
 use weir_core::RetryHint;
 use weir_core::error::report;
-use weir_operator_api::{MemoryBudget, OperatorError, Result};
 
 use crate::catalog::{Catalog, Table};
 use crate::scan::{Pin, Scan};

@@ -1,7 +1,7 @@
 //! The rules of all connectors, for `iceberg_sink` and `iceberg_source`.
 
 use serde_json::json;
-use weir_operator_api::promotion::Effect;
+use weir_connector_api::promotion::Effect;
 use weir_testkit::rules::{
     EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
     updating,

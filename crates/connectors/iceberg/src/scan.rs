@@ -15,8 +15,8 @@ use iceberg::spec::{
     PrimitiveLiteral, Schema, Struct, Transform,
 };
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{MemoryBudget, Result};
 use weir_connector_kit::pruning::NeededPartitions;
-use weir_operator_api::{MemoryBudget, Result};
 
 use crate::catalog::Table;
 use crate::columns::{Conversion, MappedNames};

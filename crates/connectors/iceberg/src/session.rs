@@ -15,13 +15,13 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, Header
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value as Json;
 use weir_aws::Signer;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::hosts;
 use weir_connector_kit::retry::{self, StatusClass};
 use weir_connector_kit::secret;
 use weir_core::Clock;
 use weir_core::address::Reach;
 use weir_http::{Builder, GuardedClient, Proxies};
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::S3Environment;
 
 use crate::access::{Access, Login};

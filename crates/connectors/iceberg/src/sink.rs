@@ -2,14 +2,17 @@
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind};
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::reconcile::KeyedTarget;
+use weir_connector_api::{
+    CommitContext, Result, SettingsMap, Sink, SinkCommitter, SinkContext, SinkFactory, SinkWriter, target,
+};
 use weir_connector_spec::texts;
 use weir_core::{Settings, Value};
 use weir_file_store::changes::needed_changes;
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::reconcile::KeyedTarget;
-use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkWriter, target};
 use weir_s3::S3Environment;
 use weir_s3::address::Cloud;
 
@@ -42,35 +45,44 @@ struct ConfiguredIcebergSink {
     environment: Option<S3Environment>,
 }
 
-weir_connector_kit::sink_factory!(IcebergSink, ConfiguredIcebergSink);
-
-#[async_trait]
-impl ConfiguredSink for ConfiguredIcebergSink {
-    type Factory = IcebergSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        divide_state: |division| Some(division.by_key_groups()),
-        checks_restored_cut: true,
-        ..SinkKind::new("iceberg_sink", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(factory: &IcebergSink, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self { settings: SinkSettings::read(settings), environment: factory.environment.clone() })
+impl SinkFactory for IcebergSink {
+    fn kind(&self) -> &'static str {
+        "iceberg_sink"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        let settings = SinkSettings::read(settings);
+        Some(Box::new(ConfiguredIcebergSink { settings, environment: self.environment.clone() }))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { checks_restored_cut: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for ConfiguredIcebergSink {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         self.settings.check_input(settings, input);
         let key = self.settings.key(input);
         // Only the catalog knows whether the table is in a bucket.
         Some(SinkProperties {
-            parallelism_max: None,
             takes: needed_changes(input, key),
             takes_store_keys: true,
             partition_by: (!key.is_empty()).then(|| key.to_vec()),
+            ..SinkProperties::default()
         })
     }
 
-    async fn preflight_with_input(self, input: &Schema) -> Result<Vec<String>> {
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
+    }
+
+    async fn preflight(self: Box<Self>, input: &Schema) -> Result<Vec<String>> {
         let settings = self.settings;
         let (key, input) = (settings.key(input), written_fields(input));
         let catalog = Catalog::connect(&settings.access).await?;
@@ -105,7 +117,7 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         Ok(risks)
     }
 
-    async fn settings_at_submission(self, _given: &SettingsMap) -> Result<SettingsMap> {
+    async fn settings_at_submission(self: Box<Self>, _given: &SettingsMap) -> Result<SettingsMap> {
         let settings = self.settings;
         let mut added = SettingsMap::new();
         // All workers must write to one catalog, whatever their own regions.
@@ -125,11 +137,11 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         Ok(added)
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
         crate::retire::retire(&self.settings, primary, step, self.environment.as_ref()).await
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let mut settings = self.settings;
         // Appends create only optional columns, because other jobs may write nulls to the table.
         settings.primary_key = settings.key(&context.input).to_vec();
@@ -150,12 +162,12 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         IcebergWriter::open(catalog, table, store, directory, key, &context)
     }
 
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
         let key = self.settings.key(input).to_vec();
         (!key.is_empty()).then(|| KeyedTarget::read_as_written(key, SOURCE.name, given, input.fields()))
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Ok(Box::new(IcebergCommitter::new(self.settings, context, self.environment)))
     }
 }

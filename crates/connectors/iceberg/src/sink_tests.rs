@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use serde_json::json;
+use weir_connector_api::{MemoryBudget, SinkContext};
 use weir_core::Settings;
 use weir_file_store::GROUP_ROWS;
-use weir_operator_api::{MemoryBudget, SinkContext, SinkFactory};
 use weir_s3::S3Environment;
 use weir_testkit::s3_server::BUCKET;
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{Fault, FaultProxy, IcebergCatalog, S3Server, read_rows, schema, sink_contract};
+use weir_testkit::{Fault, FaultProxy, IcebergCatalog, S3Server, TestSink, read_rows, schema, sink_contract};
 
 use crate::IcebergSink;
 use crate::commit_tests::metadata_of;
@@ -136,7 +136,7 @@ async fn tables_that_do_not_suit_are_refused(years: &TestTable) {
         (years.with("table", "v1"), "id BIGINT", "format version 1"),
         (years.with("table", "v3"), "id BIGINT", "format version 3"),
     ] {
-        let outcome = table.sink().preflight_with_input(&table.settings, &schema(columns)).await;
+        let outcome = table.sink().configured(&table.settings).preflight(&schema(columns)).await;
         assert_fails(outcome, "iceberg-table", words);
     }
 }
@@ -145,7 +145,7 @@ async fn columns_are_added(table: &TestTable) {
     let mut old = table.with("partition_by", list("a b")).job(1, &with_odd_name("n BIGINT, p INT")).await;
     let waiting = old.prepare("1 5").await;
     let input = schema("r ROW<a ARRAY<INT>>, n INT");
-    let risks = table.sink().preflight_with_input(&table.settings, &input).await.expect("suits");
+    let risks = table.sink().configured(&table.settings).preflight(&input).await.expect("suits");
     assert!(risks[0].ends_with("new columns: r") && risks[1].ends_with("null in them: a b"), "{risks:?}");
     table.job(2, &input).await.commit(r#"{"a":[3]} 2"#).await;
     old.publish(&waiting).await.expect("files of the old schema still suit");
@@ -212,7 +212,7 @@ table.append(pa.table({'n': [3]}))";
     let (proxy, reference) = (FaultProxy::start(catalog.address()).await, format!("${{file:{local}}}"));
     let behind = table.with("uri", format!("http://{}", proxy.address()).as_str());
     let preflight = async |table: TestTable| {
-        table.sink().preflight_with_input(&table.settings, &schema("n BIGINT")).await
+        table.sink().configured(&table.settings).preflight(&schema("n BIGINT")).await
     };
     let client = behind.with("credential", reference.as_str());
     preflight(client.clone()).await.expect("gets a token");

@@ -11,7 +11,7 @@ use iceberg::spec::{
 };
 use serde_json::{Value as Json, json};
 use uuid::Uuid;
-use weir_operator_api::{CommitControl, Result};
+use weir_connector_api::{CommitControl, Result};
 
 use crate::avro_header::with_decimals_defined;
 use crate::catalog::Table;

@@ -93,7 +93,7 @@ impl SourceSettings {
             skips_overwrites: own.value("skip_overwrites"),
             skips_deletes: own.value("skip_deletes"),
             is_time_ordered: own.value("time_ordered"),
-            target_key: weir_operator_api::reconcile::target_key(settings),
+            target_key: weir_connector_api::reconcile::target_key(settings),
             round: ServedSplits::read(settings),
             needed: NeededPartitions::read(settings, schema.as_deref()),
             schema: schema?,

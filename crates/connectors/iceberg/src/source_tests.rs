@@ -1,10 +1,10 @@
 //! `iceberg_source`: its contract, and tables that PyIceberg has written.
 
 use serde_json::json;
+use weir_connector_api::MemoryBudget;
 use weir_core::{RetryHint, Value};
-use weir_operator_api::{MemoryBudget, SourceFactory};
 use weir_testkit::source_contract::{self, ReadAttempt};
-use weir_testkit::{IcebergCatalog, schema};
+use weir_testkit::{IcebergCatalog, TestSource, schema};
 
 use crate::test_table::{TestTable, assert_fails, list, pyiceberg};
 

@@ -9,15 +9,15 @@ use arrow_schema::{Field, Fields, Schema};
 use async_trait::async_trait;
 use iceberg::spec::{PrimitiveType, TableMetadata, TableMetadataBuilder, Transform, Type};
 use serde_json::Value as Json;
+use weir_connector_api::catalog::{CatalogFactory, CatalogTable, Properties, TableCatalog};
+use weir_connector_api::places::Places;
+use weir_connector_api::{OperatorError, Result, job_files};
 use weir_connector_spec::Takes::{Ignored, Text};
 use weir_connector_spec::{
     Column, Connectors, Draft, Groups, Options, Position, Setting, SqlProblem, SqlTable, SqlType, check,
     option, written_secret,
 };
 use weir_core::{Settings, Value};
-use weir_operator_api::catalog::{CatalogFactory, CatalogTable, Properties, TableCatalog};
-use weir_operator_api::places::Places;
-use weir_operator_api::{OperatorError, Result, job_files};
 
 use crate::access::Access;
 use crate::catalog::{Backend, Catalog};

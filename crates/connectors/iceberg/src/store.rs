@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::secret;
 use weir_core::address::Reach;
 use weir_file_store::{Buckets, FileError, JobFile, Listing, TABLE_LIMITS, if_found};
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::S3Environment;
 use weir_s3::address::{canonical, is_bucket, is_s3};
 

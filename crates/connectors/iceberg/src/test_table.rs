@@ -5,15 +5,15 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use serde_json::{Value as Json, json};
-use weir_core::{AttemptNumber, Batch, CheckpointId, FencingToken, Incarnation, JobId, SubtaskIndex, Value};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{
     BadRecord, CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, Result,
-    SinkContext, SinkCut, SinkFactory, SinkWriter, SourceEvent, SourceFactory, Split,
+    SinkContext, SinkCut, SinkWriter, SourceEvent, Split,
 };
+use weir_core::{AttemptNumber, Batch, CheckpointId, FencingToken, Incarnation, JobId, SubtaskIndex, Value};
 use weir_s3::S3Environment;
 use weir_testkit::source_contract::{self, SettingsMap, lines};
-use weir_testkit::{IcebergCatalog, SystemClock, read_rows, sink_contract};
+use weir_testkit::{IcebergCatalog, SystemClock, TestSink, TestSource, read_rows, sink_contract};
 
 use crate::catalog::{Catalog, Table};
 use crate::sink_settings::SinkSettings;
@@ -123,7 +123,7 @@ impl TestTable {
     }
 
     pub async fn splits(&self, parallelism: u32) -> Result<Vec<Split>> {
-        self.source().enumerate(&"in".into(), &self.settings, parallelism).await
+        self.source().configured(&self.settings).enumerate(parallelism).await
     }
 
     /// The sorted rows of these splits.

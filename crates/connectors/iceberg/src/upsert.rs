@@ -11,8 +11,8 @@ use arrow_schema::Schema;
 use futures::{StreamExt, TryStreamExt, stream};
 use iceberg::spec::DataFile;
 use roaring::RoaringTreemap;
+use weir_connector_api::{BufferShare, MemoryBudget, Result};
 use weir_file_store::key_index::{ChangedKeys, FileKeys, KeyIndex};
-use weir_operator_api::{BufferShare, MemoryBudget, Result};
 
 use crate::cursor::{DataRows, deleted_rows};
 use crate::error::blocking;

@@ -13,13 +13,11 @@ use proptest::test_runner::{Config, TestRunner};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use weir_connector_api::{CommitContext, CommitControl, MemoryBudget, SinkCommitter, SinkContext};
 use weir_core::Value;
-use weir_operator_api::{
-    CommitContext, CommitControl, MemoryBudget, SinkCommitter, SinkContext, SinkFactory,
-};
 use weir_testkit::rules::updating;
 use weir_testkit::source_contract::read_target;
-use weir_testkit::{IcebergCatalog, read_rows, schema, sink_contract};
+use weir_testkit::{IcebergCatalog, TestSink, read_rows, schema, sink_contract};
 
 use crate::columns::Conversion;
 use crate::compaction::Compaction;
@@ -382,7 +380,7 @@ with table.update_spec() as change: change.add_identity('v')";
 async fn table_of_another_client_gives_its_key(catalog: &IcebergCatalog, table: &TestTable) {
     let (input, keyless) = (schema("k BIGINT, v STRING"), table.with("upsert_enabled", true));
     assert_fails(
-        table.sink().preflight_with_input(&keyless.settings, &input).await,
+        table.sink().configured(&keyless.settings).preflight(&input).await,
         "iceberg-table",
         "has no key",
     );

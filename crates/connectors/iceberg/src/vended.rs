@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::lock::Mutex;
 use serde_json::Value as Json;
+use weir_connector_api::Result;
 use weir_core::error::report;
 use weir_file_store::{Buckets, TABLE_LIMITS};
-use weir_operator_api::Result;
 use weir_s3::address::canonical;
 use weir_s3::{S3Environment, S3Options};
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use arrow_schema::Fields;
 use percent_encoding::percent_decode_str;
+use weir_connector_api::Result;
+use weir_connector_api::places::Places;
+use weir_connector_api::reconcile::target_key;
 use weir_connector_spec::Declared;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::Settings;
-use weir_operator_api::Result;
-use weir_operator_api::places::Places;
-use weir_operator_api::reconcile::target_key;
 use weir_postgres::{LocalTimes, Padding, Server, SslMode, TableName, is_reference};
 
 use crate::dialect::Dialect;

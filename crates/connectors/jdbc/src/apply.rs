@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weir_connector_api::{CommitControl, OperatorError, Result};
 use weir_core::Clock;
-use weir_operator_api::{CommitControl, OperatorError, Result};
 
 use crate::dialect::{CONSTRAINT, Cause, list};
 use crate::link::Link;

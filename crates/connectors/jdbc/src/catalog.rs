@@ -2,12 +2,12 @@
 
 use async_trait::async_trait;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use weir_connector_api::Result;
+use weir_connector_api::catalog::{CatalogFactory, CatalogTable, DEFAULT_DATABASE, Properties, TableCatalog};
+use weir_connector_api::places::Places;
 use weir_connector_spec::Takes::{Refused, Text};
 use weir_connector_spec::{Column as SqlColumn, Groups, Setting, SqlType, option, with_unit};
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
-use weir_operator_api::catalog::{CatalogFactory, CatalogTable, DEFAULT_DATABASE, Properties, TableCatalog};
-use weir_operator_api::places::Places;
 use weir_postgres::refused;
 
 use crate::address::Address;
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(list(&table.columns, ", ", |of| of.sql_type.to_string()), expected);
         assert_eq!(table.primary_key, ["id"]);
         assert_eq!(table.options["strict-types"], "true");
-        let address = weir_connector_kit::configured::checked(&settings, Address::read).unwrap();
+        let address = weir_connector_api::checked(&settings, Address::read).unwrap();
         let fields =
             table.columns.iter().map(|of| arrow_schema::Field::new(&of.name, of.sql_type.arrow(), true));
         let described = Link::open(&address).await.unwrap().table(&address).await.unwrap();

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
-use weir_connector_kit::configured::checked;
+use weir_connector_api::{CommitControl, checked};
 use weir_core::{JobId, SubtaskIndex};
-use weir_operator_api::CommitControl;
 use weir_testkit::request_proxy::{Disturbance, RequestProxy};
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, key_of, script};
 

@@ -1,7 +1,7 @@
 //! Turns the rows of a query into columns of the job, for scans and lookups alike. *Pure*.
 
 use arrow_schema::{DataType, Field, FieldRef, Fields};
-use weir_operator_api::{BadRecord, OperatorError, Result};
+use weir_connector_api::{BadRecord, OperatorError, Result};
 use weir_postgres::values::RowDecoder;
 use weir_postgres::{Padding, refused};
 

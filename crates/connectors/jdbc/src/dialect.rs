@@ -9,8 +9,8 @@ use std::time::Duration;
 use arrow_schema::DataType;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::time_zone::TimeZone;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{Server, TableName};
 
 use crate::piece::{Cells, Piece};

@@ -1,8 +1,8 @@
 //! Notices that another table has taken the name of the one that a job reads or writes. Descriptions keep
 //! an identity as `{table: "<server> <name>", id}`.
 
+use weir_connector_api::Result;
 use weir_core::Value;
-use weir_operator_api::Result;
 use weir_postgres::refused;
 
 use crate::address::Address;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::retry;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::{Backoff, Clock};
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{UNREACHABLE, refused, unreachable};
 
 use crate::address::Address;

@@ -10,11 +10,10 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use weir_connector_kit::configured::checked;
+use weir_connector_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir_connector_api::places::Places;
+use weir_connector_api::{OperatorError, Result, checked};
 use weir_core::{Settings, Value};
-use weir_operator_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
-use weir_operator_api::places::Places;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::refused;
 use weir_postgres::values::suggestion;
 

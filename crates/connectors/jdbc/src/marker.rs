@@ -7,8 +7,8 @@
 //! ```
 
 use arrow_schema::DataType;
+use weir_connector_api::{CommittedCut, OperatorError, Result};
 use weir_core::{AttemptNumber, CheckpointId, FencingToken, Incarnation};
-use weir_operator_api::{CommittedCut, OperatorError, Result};
 
 use crate::dialect::Statement;
 use crate::link::Link;

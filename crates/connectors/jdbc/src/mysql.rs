@@ -12,9 +12,9 @@ use futures::stream::BoxStream;
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, SslOpts, Value};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::hex;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{Server, SslMode, TableName, UNREACHABLE, refused, refused_login, unreachable};
 
 use crate::dialect::{CONSTRAINT, Cause, Dialect, Listed, Parameter, Row, Session, Statement, list};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weir_core::{CheckpointId, Incarnation, SubtaskIndex, Value};
-use weir_operator_api::{
-    CommitContext, CommitControl, Committable, CommittedCut, Result, SinkCommitter, SinkContext, SinkFactory,
+use weir_connector_api::{
+    CommitContext, CommitControl, Committable, CommittedCut, Result, SinkCommitter, SinkContext,
 };
+use weir_core::{CheckpointId, Incarnation, SubtaskIndex, Value};
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{SystemClock, sink_contract};
+use weir_testkit::{SystemClock, TestSink, sink_contract};
 
 use crate::JdbcSink;
 use crate::rules_tests::sink;
@@ -115,7 +115,7 @@ async fn single_subtask_for_a_uuid_is_announced() {
     let mut settings = database.settings("t", &[("key", "k")]);
     let added = factory.settings_at_submission(&settings).await.unwrap();
     settings.extend(added);
-    let risks = factory.preflight_with_input(&settings, &weir_testkit::schema("k STRING")).await.unwrap();
+    let risks = factory.configured(&settings).preflight(&weir_testkit::schema("k STRING")).await.unwrap();
     assert!(risks.concat().contains("one subtask"), "{risks:?}");
 }
 
@@ -167,7 +167,7 @@ async fn submission_warns_of_rejected_updates(database: Database) {
     let (factory, input) = (JdbcSink::default(), weir_testkit::rules::updating("k INT"));
     for rejects in ["false", "true"] {
         let settings = database.settings("t", &[("key", "k"), ("rejects", rejects)]);
-        let risks = factory.preflight_with_input(&settings, &input).await.expect("the table fits");
+        let risks = factory.configured(&settings).preflight(&input).await.expect("the table fits");
         assert_eq!(risks.concat().contains("without a row"), rejects == "true", "{risks:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! The sink's own tables, which it keeps beside the table that it writes.
 
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use weir_postgres::{TableName, UNREACHABLE, refused};
 
 use crate::dialect::list;

@@ -12,9 +12,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::texts;
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::history::IDENTITY;
 

@@ -15,8 +15,8 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt, TryStreamExt};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::time_zone::TimeZone;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::values::SESSION_SETTINGS;
 use weir_postgres::{Connection, Server, TableName, catalog, failure, quote, refused};
 

@@ -1,9 +1,9 @@
 //! Compares a sink with its table. What is missing is refused with the statement that adds it.
 
 use arrow_schema::{DataType, Field, Fields, Schema};
+use weir_connector_api::Result;
 use weir_core::Changes;
 use weir_core::batch::is_changing;
-use weir_operator_api::Result;
 use weir_postgres::{UNREACHABLE, refused};
 
 use crate::dialect::list;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use weir_connector_spec::time_zone::TimeZone;
-use weir_core::{CheckpointId, Incarnation, SubtaskIndex};
-use weir_operator_api::promotion::{RETIRED, retired};
-use weir_operator_api::{
+use weir_connector_api::promotion::{RETIRED, retired};
+use weir_connector_api::{
     CommitContext, Committable, CommittedCut, OperatorError, OutputPiece, Result, SinkCommitter,
 };
+use weir_connector_spec::time_zone::TimeZone;
+use weir_core::{CheckpointId, Incarnation, SubtaskIndex};
 
 use crate::apply::{Applier, Patience, Try};
 use crate::dialect::{CONSTRAINT, Cause};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use weir_connector_api::Result;
+use weir_connector_api::lookup::{LookupContext, LookupFactory, LookupTable};
 use weir_connector_spec::texts;
 use weir_core::{SubtaskIndex, Value};
-use weir_operator_api::lookup::{LookupContext, LookupFactory, LookupTable};
-use weir_operator_api::{Result, SourceFactory};
 use weir_testkit::source_contract::{self, ReadAttempt, SettingsMap, SourceOutput, lines};
-use weir_testkit::{FakeClock, read_rows, schema};
+use weir_testkit::{FakeClock, TestSource, read_rows, schema};
 
 use crate::tests::{Database, error_of, on_all};
 use crate::{JdbcLookup, JdbcSink, JdbcSource};
@@ -22,7 +22,7 @@ on_all!(
 );
 
 async fn scan(settings: &SettingsMap) -> Result<(Vec<String>, usize)> {
-    let splits = JdbcSource.enumerate(&"in".into(), settings, 2).await?;
+    let splits = JdbcSource.configured(settings).enumerate(2).await?;
     let attempt = |parallelism, batch_rows, events| ReadAttempt { parallelism, batch_rows, events };
     let attempts = [attempt(1, 3, 2), attempt(2, 1, 3), attempt(1, 7, 0), attempt(3, 4, 2)];
     let output = source_contract::check(&JdbcSource, settings, splits, None, &attempts).await;
@@ -64,12 +64,19 @@ async fn scans_resume_anywhere(database: Database) {
     }
 
     let wide = database.settings("t", &[&plain[..], &ranges[..], &[("lower_bound", "-1")]].concat());
-    assert!(JdbcSource.input_warnings(&wide).await.concat().contains("rows that the scan does not read"));
+    assert!(
+        JdbcSource
+            .configured(&wide)
+            .input_warnings()
+            .await
+            .concat()
+            .contains("rows that the scan does not read")
+    );
     database.sql("DELETE FROM t WHERE n IS NULL");
-    assert_eq!(JdbcSource.input_warnings(&wide).await, [""; 0]);
+    assert_eq!(JdbcSource.configured(&wide).input_warnings().await, [""; 0]);
 
     let settings = database.settings("v", &[("schema", "n INT")]);
-    let splits = JdbcSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    let splits = JdbcSource.configured(&settings).enumerate(1).await.unwrap();
     let open =
         async |splits| JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();
     let mut reader = open(splits.clone()).await;
@@ -122,7 +129,7 @@ async fn strict_types_stop_at_a_value_that_they_lack(database: Database) {
     for value in lacking {
         database.sql(&format!("UPDATE t SET v = {value} WHERE id = 3"));
         error_of(table.find(&keys).await, "database-refused");
-        let splits = JdbcSource.enumerate(&"in".into(), &strict, 1).await.unwrap();
+        let splits = JdbcSource.configured(&strict).enumerate(1).await.unwrap();
         let mut reader = JdbcSource.reader(source_contract::context(&strict, splits, 1, 30)).await.unwrap();
         let read = source_contract::read(reader.as_mut(), usize::MAX, &mut SourceOutput::default()).await;
         assert!(error_of(read, "database-refused").message.contains("column 'v' has the value"));
@@ -238,7 +245,7 @@ async fn scan_without_a_key_goes_on_from_a_released_position() {
     database.sql("CREATE TABLE t (c CHAR(2)); INSERT INTO t VALUES ('a'), ('b')");
     let mut settings = database.settings("t", &[("schema", "c STRING")]);
     settings.insert("needed_rows".to_owned(), Value::List(vec![texts(["=", "c", "b "])]));
-    let mut splits = JdbcSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    let mut splits = JdbcSource.configured(&settings).enumerate(1).await.unwrap();
     splits[0].position = Some(texts(["1 e6c632b61e964e1f"]));
     let mut reader = JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();
     let mut output = SourceOutput::default();
@@ -256,7 +263,7 @@ async fn only_char_columns_that_are_compared_or_chosen_lose_their_padding() {
         let mut settings = database.settings("t", &[("schema", "a STRING, b STRING, c STRING")]);
         settings.insert("compared_columns".to_owned(), texts(["a", "c"]));
         settings.extend(choice.map(|choice| ("char_padding".to_owned(), choice.into())));
-        let warnings = JdbcSource.input_warnings(&settings).await.concat();
+        let warnings = JdbcSource.configured(&settings).input_warnings().await.concat();
         assert_eq!(warnings.contains("fills 'b' up"), is_warned, "{warnings}");
         assert_eq!(warnings.contains("that fill up 'a',"), is_warned, "{warnings}");
         weir_testkit::rules::SourceCheck::new(&JdbcSource, settings).values(&[row]).await;

@@ -2,9 +2,9 @@
 //! triggers nor its foreign keys.
 
 use async_trait::async_trait;
+use weir_connector_api::Result;
+use weir_connector_api::rehearsal::{Scratch, ScratchContext, ScratchResource, changed, declared};
 use weir_core::Value;
-use weir_operator_api::Result;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext, ScratchResource, changed, declared};
 use weir_postgres::{TableName, refused};
 
 use crate::address::Address;

@@ -8,9 +8,11 @@ use std::time::Duration;
 use arrow_array::BooleanArray;
 use arrow_schema::DataType;
 use async_trait::async_trait;
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{
+    BadRecord, BufferShare, OperatorError, PreparedOutput, Result, SinkCut, SinkWriter,
+};
 use weir_core::{Batch, ChangeKind};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{BadRecord, BufferShare, OperatorError, PreparedOutput, Result, SinkCut, SinkWriter};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::address::Address;

@@ -1,8 +1,8 @@
 //! Retires a run of the primary site: the row of each slot gets a newest attempt that no attempt passes.
 
+use weir_connector_api::Result;
+use weir_connector_api::promotion::{Effect, Outlook, PrimarySink, Step};
 use weir_core::{CheckpointId, SubtaskIndex};
-use weir_operator_api::Result;
-use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step};
 use weir_postgres::TableName;
 
 use crate::link::{Link, in_time};
@@ -10,7 +10,7 @@ use crate::marker::{COMMITS, Marker};
 use crate::publish::Publisher;
 use crate::sink::SinkSettings;
 
-/// See [`weir_operator_api::SinkFactory::retire`].
+/// See [`weir_connector_api::Sink::retire`].
 pub async fn retire(settings: SinkSettings, primary: &PrimarySink, step: Step) -> Result<Outlook> {
     let Some(slot_count) = settings.slots else { return Ok(primary.unmarked()) };
     let mut link = Link::open(&settings.address).await?;

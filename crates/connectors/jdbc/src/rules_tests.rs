@@ -1,6 +1,6 @@
 //! The rules that every source and sink keeps, on both databases.
 
-use weir_operator_api::promotion::Effect;
+use weir_connector_api::promotion::Effect;
 use weir_testkit::rules::{
     EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
     updating,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use arrow_schema::DataType;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use weir_postgres::UNREACHABLE;
 
 use crate::dialect::{Statement, list};

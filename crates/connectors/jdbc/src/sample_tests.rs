@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use weir_connector_api::{Gauges, SinkContext, SinkCut, SinkState};
 use weir_connector_spec::texts;
 use weir_core::{Batch, CheckpointId, SubtaskIndex};
-use weir_operator_api::{Gauges, SinkContext, SinkCut, SinkFactory, SinkState, SourceFactory};
 use weir_testkit::source_contract::{self, SourceOutput};
-use weir_testkit::{FakeClock, read_rows, schema, sink_contract};
+use weir_testkit::{FakeClock, TestSink, TestSource, read_rows, schema, sink_contract};
 
 use crate::tests::{Database, on_all};
 use crate::watch::INTERVAL;
@@ -90,7 +90,7 @@ async fn resumed_scan_notices_a_refilled_table(database: Database) {
     ] {
         database.sql(FRESH);
         let settings = database.settings("t", &[("schema", "k INT"), ("ignore_replacement", is_ignored)]);
-        let mut splits = JdbcSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+        let mut splits = JdbcSource.configured(&settings).enumerate(1).await.unwrap();
         splits[0].position = Some(texts(["1"]));
         database.sql(change);
         let context = source_contract::context(&settings, splits, 1, 30);
@@ -110,7 +110,7 @@ async fn scan_outlasts_a_renamed_label() {
          INSERT INTO t VALUES ('a'), ('b')",
     );
     let settings = database.settings("t", &[("schema", "k STRING")]);
-    let mut splits = JdbcSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    let mut splits = JdbcSource.configured(&settings).enumerate(1).await.unwrap();
     splits[0].position = Some(texts(["a"]));
     database.sql("ALTER TYPE e RENAME VALUE 'b' TO 'c'");
     let mut reader = JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();

@@ -15,11 +15,11 @@ use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Fields};
 use futures::TryStreamExt;
 use tokio::sync::mpsc;
-use weir_connector_spec::texts;
-use weir_core::{Batch, SplitIndex, Value};
-use weir_operator_api::{
+use weir_connector_api::{
     BufferShare, Gauges, OperatorError, ReaderContext, Result, SourceEvent, Split, SplitPosition,
 };
+use weir_connector_spec::texts;
+use weir_core::{Batch, SplitIndex, Value};
 use weir_postgres::refused;
 use weir_postgres::values::RowDecoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

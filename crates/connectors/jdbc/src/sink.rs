@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use arrow_schema::{FieldRef, Fields, Schema};
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, default_to_at_least_once};
+use weir_connector_api::connector::{CommitRules, SinkProperties, default_to_at_least_once};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::reconcile::KeyedTarget;
+use weir_connector_api::rehearsal::{Scratch, ScratchContext, changed};
+use weir_connector_api::{
+    CommitContext, Result, SettingsMap, Sink, SinkCommitter, SinkContext, SinkFactory, SinkWriter,
+};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::reconcile::KeyedTarget;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext, changed};
-use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkWriter};
 use weir_postgres::values::is_readable;
 
 use crate::address::Address;
@@ -77,28 +80,34 @@ pub fn written(input: &Schema) -> Fields {
 #[derive(Default)]
 pub struct JdbcSink {}
 
-weir_connector_kit::sink_factory!(JdbcSink, SinkSettings);
-
-#[async_trait]
-impl ConfiguredSink for SinkSettings {
-    type Factory = JdbcSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        add_defaults_without_checkpoints: default_to_at_least_once,
-        divide_state: |division| Some(division.by_key_groups()),
-        slots: Some(|sink| sink.slots),
-        publishes_in_step: true,
-        ..SinkKind::new(SINK.name, |settings| Some(Address::read(settings)?.places()))
-    };
-
-    fn configure(_: &JdbcSink, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SinkFactory for JdbcSink {
+    fn kind(&self) -> &'static str {
+        SINK.name
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        let SinkSettings { key, slots, is_ordered, .. } = self;
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(SinkSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(Address::read(settings)?.places())
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { publishes_in_step: true, ..CommitRules::default() }
+    }
+
+    fn add_defaults_without_checkpoints(&self, settings: &mut SettingsMap) {
+        default_to_at_least_once(settings);
+    }
+}
+
+#[async_trait]
+impl Sink for SinkSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        let SinkSettings { ref key, slots, is_ordered, .. } = *self;
         let (fields, mut seen) = (written(input), Vec::new());
-        for name in &key {
+        for name in key {
             if fields.find(name).is_none() {
                 let near = nearest(name, names(&fields).iter().map(String::as_str));
                 settings.problem_near("key", format!("the input has no column '{name}'"), near);
@@ -124,38 +133,47 @@ impl ConfiguredSink for SinkSettings {
         Some(SinkProperties { parallelism_max: slots, takes, partition_by, ..SinkProperties::default() })
     }
 
-    async fn preflight_with_input(self, input: &Schema) -> Result<Vec<String>> {
+    fn slots(&self) -> Option<u32> {
+        self.slots
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
+    }
+
+    async fn preflight(self: Box<Self>, input: &Schema) -> Result<Vec<String>> {
         preflight::or_risk(preflight::check_sink(&self, input).await)
     }
 
-    async fn settings_at_submission(self, _given: &SettingsMap) -> Result<SettingsMap> {
+    async fn settings_at_submission(self: Box<Self>, _given: &SettingsMap) -> Result<SettingsMap> {
         let is_open = self.is_ordered.is_none() && !self.key.is_empty();
         let is_ordered = is_open && preflight::needs_order(&self).await;
         Ok(is_ordered.then(|| ("ordered".to_owned(), Value::Bool(true))).into_iter().collect())
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        Writer::open(self, context).await
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        Writer::open(*self, context).await
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
-        crate::retire::retire(self, primary, step).await
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(*self, primary, step).await
     }
 
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
         let is_read = |field: &&FieldRef| self.key.contains(field.name()) || is_readable(field.data_type());
         let columns: Fields = written(input).iter().filter(is_read).cloned().collect();
         let given =
             changed(given, &[], [("char_padding", "trim".into()), ("ignore_replacement", true.into())]);
-        (!self.key.is_empty()).then(|| KeyedTarget::read_as_written(self.key, SOURCE.name, &given, &columns))
+        (!self.key.is_empty())
+            .then(|| KeyedTarget::read_as_written(self.key.clone(), SOURCE.name, &given, &columns))
     }
 
-    fn scratch(self, context: ScratchContext<'_>) -> Result<Scratch, String> {
-        Ok(crate::rehearsal::scratch(context, self))
+    fn scratch(self: Box<Self>, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        Ok(crate::rehearsal::scratch(context, *self))
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         let Some(slot) = context.slot else { return Ok(Box::new(NothingToPublish)) };
-        Ok(Box::new(Publisher { settings: self, context, slot, idle: None.into() }))
+        Ok(Box::new(Publisher { settings: *self, context, slot, idle: None.into() }))
     }
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, BinaryArray, Int8Array, RecordBatch};
 use arrow_schema::Schema;
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{Result, SinkContext, SinkCut};
 use weir_core::batch::{AGAIN_KEY, change_field};
 use weir_core::{Batch, CheckpointId};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{Result, SinkContext, SinkCut, SinkFactory};
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{FakeClock, SystemClock, read_rows, schema, sink_contract};
+use weir_testkit::{FakeClock, SystemClock, TestSink, read_rows, schema, sink_contract};
 
 use crate::JdbcSink;
 use crate::tests::{Database, error_of, on_both};
@@ -269,7 +269,7 @@ async fn g13_what_is_missing_is_refused_with_the_statement_that_adds_it(database
     let cure = async |user: &str, expected: &str| {
         let settings = database.settings("t", &[("key", "id"), ("user", user)]);
         let message =
-            error_of(JdbcSink::default().preflight_with_input(&settings, &input).await, "database-refused")
+            error_of(JdbcSink::default().configured(&settings).preflight(&input).await, "database-refused")
                 .message;
         let statement = message.rsplit_once("run ").expect(&message).1;
         assert!(statement.contains(expected), "{message}");
@@ -289,7 +289,7 @@ async fn g13_what_is_missing_is_refused_with_the_statement_that_adds_it(database
     cure("job", "weir_commits").await;
     database.sql(&format!("GRANT SELECT, INSERT, UPDATE ON weir_commits TO {job}"));
     let settings = database.settings("t", &[("key", "id"), ("user", "job")]);
-    assert_eq!(JdbcSink::default().preflight_with_input(&settings, &input).await.unwrap(), [""; 0]);
+    assert_eq!(JdbcSink::default().configured(&settings).preflight(&input).await.unwrap(), [""; 0]);
     let settings = database.settings("t", &[AT_ONCE, ("key", "id"), ("user", "job")]);
     write(&settings, read_rows(&input, "a 1 2 b")).await.unwrap();
 
@@ -300,7 +300,7 @@ async fn g13_what_is_missing_is_refused_with_the_statement_that_adds_it(database
     for (change, input, reason) in refusals {
         database.sql(&format!("SELECT 1; {change}"));
         let error = error_of(
-            JdbcSink::default().preflight_with_input(&settings, &schema(input)).await,
+            JdbcSink::default().configured(&settings).preflight(&schema(input)).await,
             "database-refused",
         );
         assert!(error.message.contains(reason), "{error}");
@@ -311,7 +311,7 @@ async fn advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk(database: 
     let input = schema("k STRING, at TIMESTAMP");
     let risks = async |more: &[(&str, &str)]| {
         let settings = database.settings("t", &[&[AT_ONCE, ("key", "k")], more].concat());
-        JdbcSink::default().preflight_with_input(&settings, &input).await
+        JdbcSink::default().configured(&settings).preflight(&input).await
     };
     let refusal = error_of(risks(&[]).await, "database-refused").message;
     database.sql(refusal.split_once(": run ").unwrap().1);

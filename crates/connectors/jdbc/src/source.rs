@@ -7,15 +7,16 @@ use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::reconcile::{RESPELLS_KEYS, TARGET_KEY, target_key};
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest};
+use weir_connector_api::{
+    OperatorError, ReaderContext, Result, Source, SourceEvent, SourceFactory, SourceReader, Split,
+    SplitPosition, SplitStart, Stall,
+};
 use weir_connector_spec::NEEDED_ROWS;
 use weir_core::{Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::reconcile::{RESPELLS_KEYS, TARGET_KEY, target_key};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput};
-use weir_operator_api::{
-    OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, SplitStart, Stall,
-};
 use weir_postgres::refused;
 use weir_postgres::values::RowDecoder;
 
@@ -44,6 +45,8 @@ pub struct SourceSettings {
     /// The range of each split; none if the table is one split.
     ranges: Vec<Range>,
     ignores_replacement: bool,
+    /// Whether it reads the target of a sink for a rebuild.
+    reads_target: bool,
 }
 
 impl SourceSettings {
@@ -90,6 +93,7 @@ impl SourceSettings {
             needed_rows,
             ranges,
             ignores_replacement,
+            reads_target: settings.internal(TARGET_KEY).is_some(),
         })
     }
 }
@@ -147,27 +151,31 @@ async fn risk_of_padding(SourceSettings { address, schema, .. }: &SourceSettings
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JdbcSource;
 
-weir_connector_kit::source_factory!(JdbcSource, SourceSettings);
+impl SourceFactory for JdbcSource {
+    fn kind(&self) -> &'static str {
+        SOURCE.name
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(Address::read(settings)?.places())
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = JdbcSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        ignores_parse_errors: |settings| settings.has(TARGET_KEY),
-        ..SourceKind::new(SOURCE.name, |settings| Some(Address::read(settings)?.places()))
-    };
-
-    fn configure(_: &JdbcSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties {
+            ignores_parse_errors: self.reads_target,
+            ..SourceProperties::new(self.schema.clone(), true)
+        }
     }
 
-    fn describe(self) -> SourceProperties {
-        SourceProperties { schema: self.schema, is_bounded: true, can_project: false, parallelism_max: None }
-    }
-
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
-        let SourceSettings { address, schema, ranges, .. } = self;
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
+        let SourceSettings { address, schema, ranges, .. } = *self;
         let mut link = Link::open(&address).await?;
         let table = link.table(&address).await?;
         let mut target = address.scanned(&table, schema.fields())?;
@@ -200,20 +208,20 @@ impl ConfiguredSource for SourceSettings {
         Ok((0..).zip(ranges).map(split).collect())
     }
 
-    async fn input_warnings(self) -> Vec<String> {
+    async fn input_warnings(self: Box<Self>) -> Vec<String> {
         let (of_ranges, of_padding) = tokio::join!(risk_of_ranges(&self), risk_of_padding(&self));
         of_ranges.into_iter().chain(of_padding).collect()
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         descriptions.iter().try_for_each(|description| Part::read(description, &self.address).map(drop))
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        rehearsal.input(rehearsal.given.clone(), Reading::Once).await
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        request.input(request.given.clone(), Reading::Once).await
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let unread = |split: &Split| SplitPosition {
             split: split.index,
             position: split.position.clone(),
@@ -224,7 +232,7 @@ impl ConfiguredSource for SourceSettings {
         let (mut task, stall) = (JoinSet::new(), Stall::default());
         // The rows are there, however long a query takes, so no split is idle.
         stall.set(true);
-        task.spawn(Scanner::new(self, context, tx).run());
+        task.spawn(Scanner::new(*self, context, tx).run());
         Ok(Box::new(Reader { rx, task, positions, stall }))
     }
 }

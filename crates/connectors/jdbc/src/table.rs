@@ -1,8 +1,8 @@
 //! What a table holds, in the same terms for all databases, and which of its columns a job uses.
 
 use arrow_schema::{DataType, Field, Fields, TimeUnit};
+use weir_connector_api::Result;
 use weir_core::data_type;
-use weir_operator_api::Result;
 use weir_postgres::{TableName, refused, values};
 
 /// The values of a column.

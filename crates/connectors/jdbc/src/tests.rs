@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 
-use weir_connector_kit::configured::checked;
+use weir_connector_api::{OperatorError, Result, checked};
 use weir_core::{RetryHint, Settings, Value};
-use weir_operator_api::{OperatorError, Result, SinkFactory};
 use weir_postgres::SslMode;
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{MariaDbServer, PostgresServer, schema};
+use weir_testkit::{MariaDbServer, PostgresServer, TestSink, schema};
 
 use crate::JdbcSink;
 use crate::address::Address;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
+use weir_connector_api::target::{save, saved_id};
+use weir_connector_api::{Result, SinkContext, StateTable};
 use weir_core::Changes;
-use weir_operator_api::target::{save, saved_id};
-use weir_operator_api::{Result, SinkContext, StateTable};
 
 use crate::history::place;
 use crate::link::Link;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use arrow_schema::Fields;
 use async_trait::async_trait;
 use bytes::Bytes;
+use weir_connector_api::{
+    BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext, SinkCut,
+    SinkWriter,
+};
 use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
 use weir_connector_kit::intake::{self, Collector, Intake};
 use weir_core::batch::AGAIN_KEY;
 use weir_core::{Batch, ChangeKind};
-use weir_operator_api::{
-    BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext, SinkCut,
-    SinkWriter,
-};
 
 use crate::apply::{Applier, Patience, Try};
 use crate::buffer::{Buffer, Order};

@@ -14,7 +14,7 @@ fn rows(output: &SourceOutput) -> Vec<&str> {
 }
 
 fn letters(output: &SourceOutput) -> Vec<String> {
-    let letter = |bad: &weir_operator_api::BadRecord| {
+    let letter = |bad: &weir_connector_api::BadRecord| {
         format!("{} {}", bad.position.expect("an offset"), bad.original.as_deref().expect("a value"))
     };
     let mut letters = Vec::from_iter(output.bad.iter().map(letter));

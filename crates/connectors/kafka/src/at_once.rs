@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use weir_core::{Clock, RetryHint};
-use weir_operator_api::{
+use weir_connector_api::{
     BackgroundDelivery, BadRecord, MemoryBudget, OperatorError, Reservation, Result, SystemClock,
 };
+use weir_core::{Clock, RetryHint};
 
 use crate::client::REFUSED;
 use crate::limits::TopicLimits;
@@ -210,7 +210,7 @@ impl BackgroundDelivery for AtOnce {
 
 #[cfg(test)]
 mod tests {
-    use weir_connector_kit::configured::checked;
+    use weir_connector_api::checked;
     use weir_testkit::KafkaBroker;
 
     use super::*;

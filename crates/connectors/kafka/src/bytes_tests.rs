@@ -6,13 +6,13 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, StringArray};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
+use weir_connector_api::{BadRecord, SinkContext, SinkCut, SourceEvent};
 use weir_core::batch::{CHANGE_COLUMN, ChangeKind};
 use weir_core::{Batch, Value};
-use weir_operator_api::{BadRecord, SinkContext, SinkCut, SinkFactory, SourceEvent, SourceFactory};
-use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::WAIT;
 use weir_testkit::sink_contract::context;
 use weir_testkit::source_contract::{SourceOutput, context as source_context, read};
+use weir_testkit::{KafkaBroker, TestSink, TestSource};
 
 use crate::replay::{RecordPlace, records_at};
 use crate::tests::{read_all, settings, source, splits, tokio_run};
@@ -245,7 +245,7 @@ fn rebuild_reads_the_records_behind_an_open_transaction() {
     let target = KafkaSink.keyed_target(&map, &weir_testkit::schema("k STRING, v INT"));
     let reading = target.expect("it is keyed").reading.expect("it can be read").settings;
     tokio_run(async {
-        let splits = KafkaSource.enumerate(&"source".into(), &reading, 1).await.expect("lists");
+        let splits = KafkaSource.configured(&reading).enumerate(1).await.expect("lists");
         let mut reader = KafkaSource.reader(source_context(&reading, splits, 1, 100)).await.expect("opens");
         let mut output = SourceOutput::default();
         read(reader.as_mut(), 1, &mut output).await.expect("reads");

@@ -17,11 +17,11 @@ use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array, new_null_array}
 use arrow_schema::{FieldRef, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
+use weir_connector_api::{ReaderContext, Result, Stall};
 use weir_core::ChangeKind;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_formats::messages::{Framing, frame};
 use weir_formats::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition};
-use weir_operator_api::{ReaderContext, Result, Stall};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::fetched::{FetchedRun, RecordFault, ValueKind};

@@ -16,10 +16,10 @@ use rdkafka::client::ClientContext;
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::{hosts, private};
 use weir_core::Settings;
 use weir_core::address::{AddressGuard, Reach, host_of};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::java_properties::with_line_breaks;
 use crate::login::{self, Login, renewal};

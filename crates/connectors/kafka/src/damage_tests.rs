@@ -1,8 +1,7 @@
 //! `kafka_source` against a real broker whose disk has changed a byte.
 
-use weir_operator_api::SourceFactory;
-use weir_testkit::KafkaBroker;
 use weir_testkit::source_contract::{SourceOutput, context, read};
+use weir_testkit::{KafkaBroker, TestSource};
 
 use crate::KafkaSource;
 use crate::tests::{source, splits, tokio_run};

@@ -7,11 +7,11 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, Int64Array, ListArray, RecordBatch};
 use arrow_schema::{DataType, Schema};
+use weir_connector_api::Result;
+use weir_connector_api::text::{TextColumn, can_write};
 use weir_core::batch::{EventTimeArray, event_time_type};
 use weir_core::settings::nearest;
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
-use weir_operator_api::text::{TextColumn, can_write};
 
 use crate::keys::write_bytes;
 use crate::{headers, records};
@@ -113,10 +113,10 @@ impl EnvelopeSettings {
     /// **Errors**: internal ones; the columns were checked.
     pub fn of(&self, rows: &RecordBatch) -> Result<Envelopes> {
         let column = |name: &String| {
-            Ok::<_, weir_operator_api::OperatorError>(rows.column(rows.schema().index_of(name)?))
+            Ok::<_, weir_connector_api::OperatorError>(rows.column(rows.schema().index_of(name)?))
         };
         let cast = |name: &String, to: &DataType| {
-            Ok::<_, weir_operator_api::OperatorError>(arrow_cast::cast(column(name)?, to)?)
+            Ok::<_, weir_connector_api::OperatorError>(arrow_cast::cast(column(name)?, to)?)
         };
         let times = self.timestamp.as_ref().map(|name| cast(name, &event_time_type())).transpose()?;
         let partitions = self.partition.as_ref().map(|name| cast(name, &DataType::Int64)).transpose()?;

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use weir_connector_api::{OperatorError, Reservation, Result};
 use weir_core::{Clock, SplitIndex};
 use weir_formats::messages::Framing;
-use weir_operator_api::{OperatorError, Reservation, Result};
 
 use crate::client::{Connection, EndsElsewhere, Logged, REFUSED, TIMEOUT, failed, with_secrets};
 use crate::density::Density;
@@ -665,8 +665,8 @@ fn cut_at(text: &str) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use weir_connector_kit::configured::checked;
-    use weir_operator_api::{MemoryBudget, SystemClock};
+    use weir_connector_api::checked;
+    use weir_connector_api::{MemoryBudget, SystemClock};
     use weir_testkit::KafkaBroker;
 
     use super::*;

@@ -2,12 +2,12 @@
 
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::json;
+use weir_connector_api::{SourceEvent, Split};
 use weir_core::{SplitIndex, Value};
-use weir_operator_api::{SourceEvent, SourceFactory, Split};
 use weir_testkit::kafka_broker::WAIT;
 use weir_testkit::sink_contract::{SinkHarness, SinkStep};
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, context, read};
-use weir_testkit::{KafkaBroker, SchemaRegistry};
+use weir_testkit::{KafkaBroker, SchemaRegistry, TestSource};
 
 use super::tests::{read_all, settings, splits, tokio_run};
 use crate::{KafkaSink, KafkaSource};
@@ -118,7 +118,7 @@ async fn splits_keep_the_versions_of_their_submission(
     let narrower = registry.register("in-value", &avro(&[("seq", json!("int")), ("id", json!("string"))]));
     broker.create_topic("in-2", 1).await;
     broker.produce("in-2", &[(0, "k", std::str::from_utf8(&record(narrower, b"\x02\x02a")).ok())]);
-    let mut found = KafkaSource.discover(&"in".into(), &map, known).await.expect("the broker answers");
+    let mut found = KafkaSource.configured(&map).discover(known).await.expect("the broker answers");
     let split = Split { index: SplitIndex(1), description: found.remove(0), position: None };
     let mut reader = KafkaSource.reader(context(&map, Vec::new(), 2, 100)).await.expect("opens");
     let older = Split { index: SplitIndex(2), description: older, position: None };
@@ -185,7 +185,7 @@ fn a_registry_that_is_away_is_waited_for() {
         let asked = registry.requests();
         let gauges = opened.gauges.clone();
         let mut reader = KafkaSource.reader(opened).await.expect("opens");
-        let waiting = |gauges: &weir_operator_api::Gauges| {
+        let waiting = |gauges: &weir_connector_api::Gauges| {
             let all = gauges.all().into_iter();
             all.into_iter().find(|(name, _)| name.metric == "schemaRegistryWaitMs").map(|(_, value)| value)
         };
@@ -207,7 +207,7 @@ fn a_registry_that_is_away_is_waited_for() {
             &["id STRING"],
             &[("format", "avro".into()), ("schema_registry", access("wier"))],
         );
-        let error = KafkaSource.enumerate(&"in".into(), &map, 1).await.expect_err("no job is accepted");
+        let error = KafkaSource.configured(&map).enumerate(1).await.expect_err("no job is accepted");
         assert_eq!(error.code, "schema-registry-refused", "{error}");
         let mut reader = KafkaSource.reader(context(&map, splits, 1, 100)).await.expect("opens");
         let error = reader.next().await.expect_err("the registry does not know this user");
@@ -415,7 +415,7 @@ fn settings_of_keys_that_name_nothing_are_refused() {
         let map: SettingsMap = given.map(|(name, value)| (name.to_owned(), value)).collect();
         let settings = weir_core::Settings::new("out", &map);
         let at = arrow_schema::Field::new("k_at", weir_core::batch::event_time_type(), true);
-        weir_operator_api::SinkFactory::describe(&KafkaSink, &settings, &arrow_schema::Schema::new(vec![at]));
+        weir_testkit::TestSink::describe(&KafkaSink, &settings, &arrow_schema::Schema::new(vec![at]));
         settings.finish().iter().map(|problem| format!("{problem}\n")).collect::<String>()
     });
     expect_test::expect![[r#"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::client::{Logged, failed};
 use crate::native::{self, GroupOffset, Unstable};

@@ -9,8 +9,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, ListArray, StringArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::{DataType, Field, Fields};
-use weir_operator_api::text::list_range;
-use weir_operator_api::{BadRecord, Result};
+use weir_connector_api::text::list_range;
+use weir_connector_api::{BadRecord, Result};
 
 use crate::keys::marked_bytes;
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use rdkafka::producer::Producer;
+use weir_connector_api::{Result, SourceEvent, SourceReader, Split, SystemClock};
 use weir_core::{CheckpointId, Clock, SplitIndex, Value};
-use weir_operator_api::{Result, SourceEvent, SourceFactory, SourceReader, Split, SystemClock};
-use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::{WAIT, send};
 use weir_testkit::source_contract::{SourceOutput, lines, read};
+use weir_testkit::{KafkaBroker, TestSource};
 
 use crate::KafkaSource;
 use crate::reader::group_offset;
@@ -93,7 +93,7 @@ fn group_beyond_the_end_is_reset_and_gets_the_last_offsets() {
         read(reader.as_mut(), usize::MAX, &mut output).await.expect("reads");
         assert_eq!(output.rows[&SplitIndex(0)], ["0,", "1,", "2,"]);
         known[0].position = position(reader.as_ref());
-        KafkaSource.job_finished(&"in".into(), &map, known).await.expect("commits");
+        KafkaSource.configured(&map).job_finished(known).await.expect("commits");
         assert_eq!(read_all(&map).await.rows[&SplitIndex(0)], ["3,"]);
     });
 }
@@ -119,9 +119,13 @@ fn topic_that_is_created_again_gives_no_row_or_is_read_from_its_start() {
             let error = rows(reader.as_mut(), 1).await.expect_err("it stops");
             assert!(error.code == "kafka-topic" && error.message.contains("from 2 on"), "{error}");
         }
-        let (uid, old) = ("in".into(), known[0].description.clone());
-        let new = KafkaSource.discover(&uid, &map, vec![old.clone()]).await.expect("it answers").remove(0);
-        assert_eq!(KafkaSource.discover(&uid, &map, vec![old, new.clone()]).await.expect("it answers"), []);
+        let old = known[0].description.clone();
+        let new =
+            KafkaSource.configured(&map).discover(vec![old.clone()]).await.expect("it answers").remove(0);
+        assert_eq!(
+            KafkaSource.configured(&map).discover(vec![old, new.clone()]).await.expect("it answers"),
+            []
+        );
         for reader in &mut readers[2..] {
             let split = Split { index: SplitIndex(1), description: new.clone(), position: None };
             reader.add_splits(vec![split]).expect("it is new");

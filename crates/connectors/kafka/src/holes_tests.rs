@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
+use weir_connector_api::{CommitContext, OperatorError, OutputPiece, Result, SinkCommitter, SystemClock};
 use weir_core::{Clock, RetryHint, Value};
-use weir_operator_api::{CommitContext, OperatorError, OutputPiece, Result, SinkCommitter, SystemClock};
 use weir_testkit::KafkaBroker;
 use weir_testkit::sink_contract::{SinkHarness, SinkStep};
 

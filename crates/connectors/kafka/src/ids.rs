@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_api::CommitContext;
 use weir_core::{Incarnation, Settings, SubtaskIndex, Value};
-use weir_operator_api::CommitContext;
 
 use crate::options::SINK;
 

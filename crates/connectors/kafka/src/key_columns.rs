@@ -16,14 +16,14 @@ use arrow_schema::{Field, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use arrow_select::interleave::interleave;
 use arrow_select::take::take;
+use weir_connector_api::reconcile::TARGET_KEY;
+use weir_connector_api::{OperatorError, ReaderContext, Result};
 use weir_core::Settings;
 use weir_core::settings::nearest;
 use weir_formats::changes::changelog;
 use weir_formats::convert::Conversion;
 use weir_formats::messages::{ReadFormat, RecordPart, read_key};
 use weir_formats::{Decode, DecodePosition, csv, raw};
-use weir_operator_api::reconcile::TARGET_KEY;
-use weir_operator_api::{OperatorError, ReaderContext, Result};
 
 use crate::fetched::{FetchedRun, RecordFault};
 use crate::keys::{KEY_FORMAT, read_own_format};

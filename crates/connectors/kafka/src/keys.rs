@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use arrow_array::{Array, RecordBatch, make_array};
 use arrow_schema::{FieldRef, Schema, SchemaRef};
+use weir_connector_api::Result;
+use weir_connector_api::json_rows::write_value;
+use weir_connector_api::text::{TextColumn, TimeStyle};
 use weir_core::{Settings, Value, hex};
 use weir_formats::messages::{EncodeMessages, Messages, WriteFormat};
-use weir_operator_api::Result;
-use weir_operator_api::json_rows::write_value;
-use weir_operator_api::text::{TextColumn, TimeStyle};
 
 /// The setting that says how keys are written: a word, or a map with the settings of a format.
 pub const KEY_FORMAT: &str = "key_format";
@@ -165,7 +165,7 @@ pub fn write_bytes(column: &TextColumn, row: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// The bytes that [`weir_operator_api::BadRecord::original_text`] has written in hexadecimal; `None` for
+/// The bytes that [`weir_connector_api::BadRecord::original_text`] has written in hexadecimal; `None` for
 /// other text.
 pub fn marked_bytes(text: &str) -> Option<Vec<u8>> {
     hex::decode(text.strip_prefix("\\x")?).filter(|bytes| !bytes.is_empty())

@@ -21,8 +21,8 @@ use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use tokio::task::AbortHandle;
 use tracing::Instrument;
+use weir_connector_api::{Gauges, ReaderContext, Stall};
 use weir_core::{Clock, SplitIndex, metric};
-use weir_operator_api::{Gauges, ReaderContext, Stall};
 
 use crate::client::{Logged, TIMEOUT, said};
 use crate::native::log_ends::{PartitionEnds, log_ends};

@@ -113,7 +113,7 @@ impl TopicLimits {
 
 #[cfg(test)]
 mod tests {
-    use weir_connector_kit::configured::checked;
+    use weir_connector_api::checked;
 
     use super::*;
 

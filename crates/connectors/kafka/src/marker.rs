@@ -16,9 +16,9 @@ use std::time::Duration;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use weir_connector_api::{CommittedCut, OperatorError, Result};
 use weir_core::planted::{self, planted};
 use weir_core::{AttemptNumber, CheckpointId, FencingToken, Incarnation};
-use weir_operator_api::{CommittedCut, OperatorError, Result};
 
 use crate::client::{EndsElsewhere, Logged, explained, failed};
 use crate::sender::Sender;

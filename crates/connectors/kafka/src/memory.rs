@@ -63,7 +63,7 @@ pub fn piece_bytes(limit: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use weir_operator_api::MemoryBudget;
+    use weir_connector_api::MemoryBudget;
 
     use super::*;
 

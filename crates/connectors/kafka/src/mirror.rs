@@ -14,9 +14,9 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{Message, Timestamp};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::{OperatorError, Result, Split, SystemClock};
 use weir_core::Clock;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::{OperatorError, Result, Split, SystemClock};
 
 use crate::client::{Logged, TIMEOUT, explained, failed};
 use crate::landmarks::{Landmark, Landmarks};
@@ -88,7 +88,7 @@ struct Resumed {
     backlog: i64,
 }
 
-/// See [`weir_operator_api::SourceFactory::resume_at_standby`].
+/// See [`weir_connector_api::Source::resume_at_standby`].
 pub async fn resume(settings: SourceSettings, splits: &mut [Split], on_mirror: OnMirror) -> Result<Outlook> {
     let known = splits.iter().map(|split| Ok(PartitionSplit::of_value(&split.description)?.topic));
     let known = known.collect::<Result<BTreeSet<_>>>()?;

@@ -1,12 +1,12 @@
 //! Where a source goes on at a standby site, on the same brokers and in a mirror.
 
 use rdkafka::producer::{BaseRecord, Producer};
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::{Result, Split};
 use weir_core::Value;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::{Result, SourceFactory, Split};
-use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::WAIT;
 use weir_testkit::source_contract::{SettingsMap, SourceOutput, context, read, resume};
+use weir_testkit::{KafkaBroker, TestSource};
 
 use crate::KafkaSource;
 use crate::tests::{source, splits};
@@ -54,7 +54,7 @@ async fn copy(broker: &KafkaBroker) -> Vec<Split> {
 
 async fn promote(map: &SettingsMap, copy: &[Split], on_mirror: OnMirror) -> Result<(Outlook, Vec<Split>)> {
     let mut splits = copy.to_vec();
-    Ok((KafkaSource.resume_at_standby(&"in".into(), map, &mut splits, on_mirror).await?, splits))
+    Ok((KafkaSource.configured(map).resume_at_standby(&mut splits, on_mirror).await?, splits))
 }
 
 fn without(field: &str, value: &Value) -> Value {
@@ -94,7 +94,7 @@ async fn mirrors_lose_no_record(broker: &KafkaBroker, copy: &[Split]) {
         assert_eq!(outlook.effect, effect, "{alias}: {outlook:?}");
         produce(broker, &topic, ids(later));
         let known = splits.iter().map(|split| split.description.clone()).collect();
-        assert_eq!(KafkaSource.discover(&"in".into(), &map, known).await.unwrap(), [], "{alias}");
+        assert_eq!(KafkaSource.configured(&map).discover(known).await.unwrap(), [], "{alias}");
         assert_eq!(read_to(&map, splits, 9).await.0, ids(expected), "{alias}");
     }
 }

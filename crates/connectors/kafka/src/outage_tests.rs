@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_connector_api::SystemClock;
 use weir_core::random::SplitMix64;
 use weir_core::{Clock, Random};
-use weir_operator_api::SystemClock;
 use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::WAIT;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rdkafka::consumer::Consumer;
 use rdkafka::metadata::Metadata;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Clock;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{TIMEOUT, TOPIC, explained};
 use crate::sender::{Sender, blocking};

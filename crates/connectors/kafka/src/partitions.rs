@@ -11,11 +11,11 @@ use std::time::Duration;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_connector_kit::pattern::is_pattern;
 use weir_core::settings::nearest;
 use weir_core::{Clock, Value};
 use weir_formats::SchemaVersions;
-use weir_operator_api::{OperatorError, Result, SystemClock};
 
 use crate::client::{Logged, TIMEOUT, TOPIC, explained, failed};
 use crate::groups::GroupReader;

@@ -1,9 +1,9 @@
 //! The topics of a source or sink, and the servers that it connects to (pure).
 
+use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
 use weir_connector_kit::pattern::is_pattern;
 use weir_core::Settings;
 use weir_formats::messages::{REGISTRY, registries};
-use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 
 use crate::keys::KEY_FORMAT;
 use crate::login;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::metadata::Metadata;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::RetryHint;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{Logged, REFUSED, TIMEOUT, TOPIC, explained, failed};
 use crate::limits::TopicLimits;
@@ -361,7 +361,7 @@ mod tests {
 
     use rdkafka::mocking::MockCluster;
     use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
-    use weir_connector_kit::configured::checked;
+    use weir_connector_api::checked;
     use weir_core::Value;
 
     use super::*;

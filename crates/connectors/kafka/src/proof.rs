@@ -15,15 +15,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weir_connector_kit::configured::checked;
+use weir_connector_api::{
+    CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, OutputPiece,
+    SinkCommitter, SystemClock, WriteAheadLog, checked,
+};
 use weir_core::random::SplitMix64;
 use weir_core::{
     AttemptNumber, CheckpointId, Clock, FencingToken, Incarnation, JobId, Random, RetryHint, SubtaskIndex,
     Value,
-};
-use weir_operator_api::{
-    CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, OutputPiece,
-    SinkCommitter, SystemClock, WriteAheadLog,
 };
 use weir_testkit::kafka_proxy::REPEATED;
 use weir_testkit::{KafkaBroker, MemoryLog};

@@ -27,10 +27,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use weir_connector_api::promotion::{RETIRED, retired};
+use weir_connector_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Incarnation, RetryHint, SubtaskIndex, Value};
-use weir_operator_api::promotion::{RETIRED, retired};
-use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 
 use crate::client::{REFUSED, TOPIC, UNREACHABLE};
 use crate::direct::{Coordinators, DisputedCoordinator};

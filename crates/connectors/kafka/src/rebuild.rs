@@ -9,11 +9,10 @@ use async_trait::async_trait;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
-use weir_connector_kit::configured::{SettingsMap, checked};
+use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
+use weir_connector_api::{OperatorError, Result, SettingsMap, checked};
 use weir_core::Settings;
 use weir_formats::SchemaVersions;
-use weir_operator_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{Logged, TIMEOUT, explained, failed};
 use crate::fetcher::LOST;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use rdkafka::producer::{BaseRecord, Producer};
+use weir_connector_api::replay::{History, Replay};
 use weir_core::Value;
-use weir_operator_api::replay::{History, Replay};
 use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::{WAIT, send};
 use weir_testkit::replay_contract::SourceRun;

@@ -8,14 +8,13 @@ use arrow_schema::{Field, Schema};
 use async_trait::async_trait;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication, TopicResult};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use weir_connector_kit::configured::{Rehearsal, checked};
+use weir_connector_api::rehearsal::{
+    Reading, RehearsalInput, RehearsalRequest, Scratch, ScratchContext, ScratchResource, changed, declared,
+};
+use weir_connector_api::{Result, SourceFactory, SystemClock, checked};
 use weir_core::{Clock, Value};
 #[cfg(feature = "schemas")]
 use weir_formats::{messages::WriteFormat, registry::Registry};
-use weir_operator_api::rehearsal::{
-    Reading, RehearsalInput, Scratch, ScratchContext, ScratchResource, changed, declared,
-};
-use weir_operator_api::{Result, SourceFactory, SystemClock};
 
 use crate::client::{EndsElsewhere, Logged, TIMEOUT, TOPIC, failed};
 use crate::keys::KEY_FORMAT;
@@ -33,8 +32,8 @@ const EXPIRING: &str = "It is recorded from its earliest records, which retentio
 const FROM_THE_BEGINNING: &str =
     "It starts at the earliest records, since the latest or a group's offsets leave little to read.";
 
-pub async fn input(rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-    let given = rehearsal.given;
+pub async fn input(request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+    let given = request.given;
     let mut settings = changed(given, &["group", "offset_reset", "discovery_interval"], []);
     let is_at_end = matches!(given.get("start").and_then(Value::as_text), Some("latest" | "group"));
     if is_at_end {
@@ -43,7 +42,7 @@ pub async fn input(rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
     if given.get("end").is_none_or(|end| *end == Value::Null) {
         settings.insert("end".to_owned(), "latest".into());
     }
-    let input = rehearsal.input(settings, Reading::Repeatable).await?;
+    let input = request.input(settings, Reading::Repeatable).await?;
     // Where retention has deleted records, the earliest ones are the next to go.
     let is_expiring = checked(&input.settings, SourceSettings::read)?.start == Bound::Earliest
         && input

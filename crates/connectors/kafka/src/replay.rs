@@ -16,8 +16,8 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, Headers, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use weir_connector_api::Result;
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
 
 use crate::client::{Connection, Logged, TIMEOUT, explained, failed};
 use crate::limits::TIME_MIN_MS;
@@ -145,7 +145,7 @@ impl Replay {
     }
 
     /// An error of a blocking call, with the reason that a connection gave.
-    fn failed(&self, what: &str, error: KafkaError) -> weir_operator_api::OperatorError {
+    fn failed(&self, what: &str, error: KafkaError) -> weir_connector_api::OperatorError {
         self.producer.context().0.serve(self.producer.client(), || self.producer.poll(Duration::ZERO));
         self.producer.context().0.failed(what, error)
     }

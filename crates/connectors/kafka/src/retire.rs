@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use weir_connector_api::Result;
+use weir_connector_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, Step};
 use weir_core::{CheckpointId, RetryHint, SubtaskIndex};
-use weir_operator_api::Result;
-use weir_operator_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, Step};
 
 use crate::groups::GroupReader;
 use crate::marker::Marker;
@@ -23,7 +23,7 @@ const TRIES_MAX: u32 = 10;
 const SETTLE_TRIES: u32 = 40;
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
-/// See [`weir_operator_api::SinkFactory::retire`].
+/// See [`weir_connector_api::Sink::retire`].
 pub async fn retire(settings: SinkSettings, primary: &PrimarySink, step: Step) -> Result<Outlook> {
     if settings.delivery == Delivery::AtLeastOnce {
         return Ok(primary.unmarked());

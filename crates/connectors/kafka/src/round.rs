@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_api::Result;
+use weir_connector_api::replay::{ReplayProgress, SavedSplit};
 use weir_core::{Settings, Value};
-use weir_operator_api::Result;
-use weir_operator_api::replay::{ReplayProgress, SavedSplit};
 
 use crate::partitions::PartitionSplit;
 use crate::reader::group_offset;

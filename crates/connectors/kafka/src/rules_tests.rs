@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use weir_connector_api::promotion::Effect;
+use weir_connector_api::{SinkContext, SinkCut, SinkState};
 use weir_core::{Batch, Value};
-use weir_operator_api::promotion::Effect;
-use weir_operator_api::{SinkContext, SinkCut, SinkFactory, SinkState};
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values, updating,
 };
 use weir_testkit::sink_contract::context;
-use weir_testkit::{KafkaBroker, read_rows};
+use weir_testkit::{KafkaBroker, TestSink, read_rows};
 
 use crate::tests::settings;
 use crate::{KafkaSink, KafkaSource};

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use weir_connector_api::{SinkCut, SourceEvent, Split, SystemClock};
 use weir_core::{Clock, Value};
-use weir_operator_api::{SinkCut, SinkFactory, SourceEvent, SourceFactory, Split, SystemClock};
-use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_tokens::{TokenServer, token};
 use weir_testkit::sink_contract::{self, SinkHarness, SinkStep};
 use weir_testkit::source_contract::{SettingsMap, context};
+use weir_testkit::{KafkaBroker, TestSink, TestSource};
 
 use crate::tests::{read_all, settings, source, splits, tokio_run};
 use crate::{KafkaSink, KafkaSource};
@@ -39,7 +39,7 @@ fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
     tokio_run(async {
         broker.create_topic("rows", 1).await;
         let map = settings(&broker, "rows", &secured("open-sesame"));
-        KafkaSink.preflight(&map).await.expect("may write");
+        KafkaSink.configured(&map).preflight(&arrow_schema::Schema::empty()).await.expect("may write");
         let mut harness = SinkHarness::open(&KafkaSink, map, 1).await;
         harness.run(&[SinkStep::Write { subtask: 0, rows: 5 }], |_| {}).await;
         harness.end(false).await;
@@ -53,7 +53,7 @@ fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
         let properties = map.get_mut("properties");
         let Some(Value::Map(properties)) = properties else { panic!("there are properties") };
         properties.remove("ssl.ca.location");
-        let refused = KafkaSource.enumerate(&"in".into(), &map, 1).await.expect_err("is not trusted");
+        let refused = KafkaSource.configured(&map).enumerate(1).await.expect_err("is not trusted");
         assert!(refused.code == "kafka-refused" && refused.message.contains("certificate"), "{refused}");
         let mut reader = KafkaSource.reader(context(&map, found, 1, 10)).await.expect("opens");
         let read = tokio::time::timeout(Duration::from_secs(30), reader.next()).await.expect("is said");
@@ -61,7 +61,7 @@ fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
         assert_eq!(reader.stall().passed_over().len(), 1, "a partition that nobody has seen is not idle");
 
         let map = source(&broker, "rows", &secured("open-barley"));
-        let refused = KafkaSource.enumerate(&"in".into(), &map, 1).await.expect_err("is refused");
+        let refused = KafkaSource.configured(&map).enumerate(1).await.expect_err("is refused");
         let said = format!("{refused:?}");
         assert!(said.contains("Authentication failed") && !said.contains("barley"), "{said}");
     });
@@ -100,7 +100,12 @@ fn rows_pass_with_tokens_that_expire_meanwhile() {
     tokio_run(async {
         broker.create_topic("rows", 1).await;
         let map = settings(&broker, "rows", &at(&lasting.url(), "sesame", "logicalCluster=lkc-1"));
-        let risks = KafkaSink.preflight(&map).await.expect("may write").concat();
+        let risks = KafkaSink
+            .configured(&map)
+            .preflight(&arrow_schema::Schema::empty())
+            .await
+            .expect("may write")
+            .concat();
         assert!(!risks.contains("cannot be read"), "the client that asks for settings logs in too: {risks}");
         let mut harness = SinkHarness::open(&KafkaSink, map, 1).await;
         harness.run(&[SinkStep::Write { subtask: 0, rows: 5 }], |_| {}).await;
@@ -111,7 +116,7 @@ fn rows_pass_with_tokens_that_expire_meanwhile() {
             [("barley", "", "401 Unauthorized: invalid_client"), ("sesame", "pool=\u{1}", "extension values")]
         {
             let map = source(&broker, "rows", &at(&lasting.url(), secret, extensions));
-            let error = KafkaSource.enumerate(&"in".into(), &map, 1).await.expect_err("is refused");
+            let error = KafkaSource.configured(&map).enumerate(1).await.expect_err("is refused");
             assert!(error.code == "kafka-refused" && error.message.contains(said), "{error}");
         }
 

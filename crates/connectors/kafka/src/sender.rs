@@ -13,7 +13,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
 use rdkafka::producer::{BaseProducer, DeliveryResult, Producer, ProducerContext};
 use rdkafka::topic_partition_list::TopicPartitionList;
-use weir_operator_api::{CommitContext, Committable, OperatorError, Result};
+use weir_connector_api::{CommitContext, Committable, OperatorError, Result};
 
 use crate::client::{EndsElsewhere, Logged, failed};
 use crate::marker::OutputPosition;

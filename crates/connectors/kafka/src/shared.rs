@@ -10,8 +10,8 @@ use std::time::Duration;
 use openssl::sha::sha256;
 use parking_lot::Mutex;
 use rdkafka::consumer::BaseConsumer;
+use weir_connector_api::{Result, SystemClock};
 use weir_core::Clock;
-use weir_operator_api::{Result, SystemClock};
 
 use crate::client::{Connection, EndsElsewhere, Logged, first_name};
 
@@ -107,7 +107,7 @@ pub fn ask_with_isolation<T>(
 
 #[cfg(test)]
 mod tests {
-    use weir_operator_api::OperatorError;
+    use weir_connector_api::OperatorError;
 
     use super::*;
 

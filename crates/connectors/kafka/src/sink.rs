@@ -19,17 +19,19 @@
 
 use arrow_schema::{DataType, Field, FieldRef, Schema};
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, default_to_at_least_once};
+use weir_connector_api::connector::{CommitRules, SinkProperties, default_to_at_least_once};
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::reconcile::{KeyedTarget, TARGET_KEY, TargetReading};
+use weir_connector_api::rehearsal::{Scratch, ScratchContext, changed};
+use weir_connector_api::{
+    CommitContext, OperatorError, Result, SettingsMap, Sink, SinkCommitter, SinkContext, SinkFactory,
+    SinkState, SinkWriter,
+};
 use weir_connector_spec::texts;
 use weir_core::Settings;
 use weir_formats::messages::WriteFormat;
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::reconcile::{KeyedTarget, TARGET_KEY, TargetReading};
-use weir_operator_api::rehearsal::{Scratch, ScratchContext, changed};
-use weir_operator_api::{
-    CommitContext, OperatorError, Result, SinkCommitter, SinkContext, SinkState, SinkWriter,
-};
 
 use crate::ids;
 use crate::options::SOURCE;
@@ -42,42 +44,39 @@ use crate::writer::KafkaWriter;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KafkaSink;
 
-/// Exactly once, nothing would be seen before the job ends. Who names `slots` has asked for that.
-fn add_defaults_without_checkpoints(settings: &mut SettingsMap) {
-    if !settings.contains_key("slots") {
-        default_to_at_least_once(settings);
+impl SinkFactory for KafkaSink {
+    fn kind(&self) -> &'static str {
+        "kafka_sink"
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(SinkSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { markers_expire: true, restarts_by_subtask: true, ..CommitRules::default() }
+    }
+
+    /// Exactly once, nothing would be seen before the job ends. Who names `slots` has asked for that.
+    fn add_defaults_without_checkpoints(&self, settings: &mut SettingsMap) {
+        if !settings.contains_key("slots") {
+            default_to_at_least_once(settings);
+        }
     }
 }
-
-fn slots(sink: &SinkSettings) -> Option<u32> {
-    (sink.delivery == Delivery::ExactlyOnce).then_some(sink.slots)
-}
-
-weir_connector_kit::sink_factory!(KafkaSink, SinkSettings);
 
 #[async_trait]
-impl ConfiguredSink for SinkSettings {
-    type Factory = KafkaSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        add_defaults_without_checkpoints,
-        divide_state: |division| Some(division.by_key_groups()),
-        slots: Some(slots),
-        markers_expire: true,
-        restarts_by_subtask: true,
-        ..SinkKind::new("kafka_sink", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(_: &KafkaSink, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
-    }
-
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+impl Sink for SinkSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         self.check_columns(settings, input);
         let refusals = self.format.refusals(&input.project(&self.value_columns(input)).ok()?);
         refusals.into_iter().for_each(|reason| settings.problem("format", reason));
         Some(SinkProperties {
-            parallelism_max: slots(&self),
+            parallelism_max: self.slots(),
             takes: self.takes(input),
             // The changes of a row stay in order.
             partition_by: (self.takes_changes() && !self.key.is_empty()).then(|| self.key.clone()),
@@ -85,24 +84,32 @@ impl ConfiguredSink for SinkSettings {
         })
     }
 
-    async fn preflight(self) -> Result<Vec<String>> {
+    fn slots(&self) -> Option<u32> {
+        (self.delivery == Delivery::ExactlyOnce).then_some(self.slots)
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
+    }
+
+    async fn preflight(self: Box<Self>, _input: &Schema) -> Result<Vec<String>> {
         preflight::sink(&self).await
     }
 
     /// Repeats what a restore has set, because a named job keeps only what is returned here.
-    async fn settings_at_submission(self, given: &SettingsMap) -> Result<SettingsMap> {
+    async fn settings_at_submission(self: Box<Self>, given: &SettingsMap) -> Result<SettingsMap> {
         let kept = given.get_key_value(ids::IGNORE_PREFIX);
         Ok(SettingsMap::from_iter(kept.map(|(name, value)| (name.clone(), value.clone()))))
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        KafkaWriter::open(self, context).await?.buffered()
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        KafkaWriter::open(*self, context).await?.buffered()
     }
 
     /// As the default, with the cures of this sink: one that sent at once can have had any parallelism.
-    fn check_restore(self, _input: &Schema, restored: &[SinkState]) -> Result<()> {
+    fn check_restore(&self, _input: &Schema, restored: &[SinkState]) -> Result<()> {
         let subtasks = restored.iter().map(|state| state.subtask.0 + 1).max().unwrap_or(0);
-        let Some(slots) = slots(&self).filter(|slots| subtasks > *slots) else { return Ok(()) };
+        let Some(slots) = self.slots().filter(|slots| subtasks > *slots) else { return Ok(()) };
         let message = format!(
             "the sink had {subtasks} subtasks, and has {slots} slots to write exactly once, which is the \
              default with checkpoints: set 'slots: {subtasks}', or 'delivery: at_least_once'"
@@ -110,27 +117,27 @@ impl ConfiguredSink for SinkSettings {
         Err(OperatorError::user("sink-state", message))
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
-        crate::retire::retire(self, primary, step).await
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(*self, primary, step).await
     }
 
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
         // A row whose record retention deletes meanwhile is written again.
         let own = [(TARGET_KEY, texts(&self.key)), ("lost_records", "skip".into())];
         let settings =
-            changed(&crate::rehearsal::reading_back(&self, given, &compared(&self, input)), &[], own);
+            changed(&crate::rehearsal::reading_back(self, given, &compared(self, input)), &[], own);
         let reading = Ok(TargetReading { source: SOURCE.name, settings });
-        self.is_upsert.then_some(KeyedTarget { key: self.key, reading })
+        self.is_upsert.then(|| KeyedTarget { key: self.key.clone(), reading })
     }
 
-    fn scratch(self, context: ScratchContext<'_>) -> Result<Scratch, String> {
-        crate::rehearsal::scratch(self, context)
+    fn scratch(self: Box<Self>, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        crate::rehearsal::scratch(*self, context)
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Ok(match context.slot {
-            Some(slot) => Box::new(KafkaCommitter { context, settings: self, slot, kept: None }),
-            None => Box::new(PlainCommitter { context, settings: self }),
+            Some(slot) => Box::new(KafkaCommitter { context, settings: *self, slot, kept: None }),
+            None => Box::new(PlainCommitter { context, settings: *self }),
         })
     }
 }

@@ -8,15 +8,12 @@ use std::time::Duration;
 use arrow_array::{
     ArrayRef, Int8Array, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
 };
-use weir_connector_kit::configured::checked;
+use weir_connector_api::{MemoryBudget, Result, SinkContext, SinkCut, SinkState, SystemClock, checked};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, RetryHint, Value};
-use weir_operator_api::{
-    MemoryBudget, Result, SinkContext, SinkCut, SinkFactory, SinkState, SourceFactory, SystemClock,
-};
 use weir_testkit::sink_contract::{SinkHarness, SinkStep, context};
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{FakeClock, KafkaBroker};
+use weir_testkit::{FakeClock, KafkaBroker, TestSink, TestSource};
 
 use crate::marker::{Marker, MarkerPlace};
 use crate::records::{self, OutputRecord};
@@ -289,7 +286,7 @@ fn sink_that_had_more_subtasks_than_it_has_slots_is_told_its_cures() {
     let check = |(name, value): (&str, Value)| {
         let all = [("brokers", "b:1".into()), ("topic", "out".into()), (name, value)];
         let map = all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        KafkaSink.check_restore(&map, &rows().schema(), &restored)
+        KafkaSink.configured(&map).check_restore(&rows().schema(), &restored)
     };
     let message = check(("slots", Value::Integer(15))).expect_err("one is missing").message;
     assert!(message.contains("set 'slots: 16', or 'delivery: at_least_once'"), "{message}");
@@ -298,7 +295,7 @@ fn sink_that_had_more_subtasks_than_it_has_slots_is_told_its_cures() {
 }
 
 async fn preflight(broker: &KafkaBroker, topic: &str, more: &[(&str, Value)]) -> Result<Vec<String>> {
-    KafkaSink.preflight(&settings(broker, topic, more)).await
+    KafkaSink.configured(&settings(broker, topic, more)).preflight(&arrow_schema::Schema::empty()).await
 }
 
 #[test]
@@ -383,15 +380,23 @@ fn h8_missing_rights_are_named_at_submission() {
             let error = preflight(&broker, topic, &more).await.expect_err("a right is missing");
             assert_eq!((error.code, error.message.as_str()), ("kafka-refused", missing));
         }
-        let error = KafkaSource.enumerate(&"in".into(), &source(&broker, "unread", &[]), 1).await;
+        let error = KafkaSource.configured(&source(&broker, "unread", &[])).enumerate(1).await;
         let error = error.expect_err("a right is missing");
         assert_eq!(error.message, "the right READ on the topic 'unread' is missing");
         broker.allow_only("GROUP", "team-weir-preflight", &["DESCRIBE"]);
         let mut prefixed = settings(&broker, "open", &[(ids::PREFIX, "team".into())]);
-        let error = KafkaSink.preflight(&prefixed).await.expect_err("it has no rights under its prefix");
+        let error = KafkaSink
+            .configured(&prefixed)
+            .preflight(&arrow_schema::Schema::empty())
+            .await
+            .expect_err("it has no rights under its prefix");
         assert!(error.message.contains("groups that begin with 'team-weir-'"), "{error}");
         prefixed.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(true));
-        let risks = KafkaSink.preflight(&prefixed).await.expect("it has rights without the prefix");
+        let risks = KafkaSink
+            .configured(&prefixed)
+            .preflight(&arrow_schema::Schema::empty())
+            .await
+            .expect("it has rights without the prefix");
         assert!(risks[0].contains("groups of this job begin with 'weir-'"), "{risks:?}");
         broker.allow_only("GROUP", "weir-preflight", &["DESCRIBE"]);
         preflight(&broker, "open", &[(ids::PREFIX, "other".into())]).await.expect("it needs only its own");
@@ -407,12 +412,20 @@ async fn refused_sink_publishes_when_it_uses_its_prefix(broker: &KafkaBroker) {
     let before = settings(broker, "open", &[]);
     let mut restored = settings(broker, "open", &[(ids::PREFIX, "other".into())]);
     ids::carry_over(&before, &mut restored);
-    let error = KafkaSink.preflight(&restored).await.expect_err("it goes without its prefix");
+    let error = KafkaSink
+        .configured(&restored)
+        .preflight(&arrow_schema::Schema::empty())
+        .await
+        .expect_err("it goes without its prefix");
     assert!(error.message.contains("('weir.sink.ignore_id_prefix') set to false"), "{error}");
 
     restored.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(false));
     ids::carry_over(&before, &mut restored);
-    KafkaSink.preflight(&restored).await.expect("it uses its prefix");
+    KafkaSink
+        .configured(&restored)
+        .preflight(&arrow_schema::Schema::empty())
+        .await
+        .expect("it uses its prefix");
     let mut harness = SinkHarness::open(&KafkaSink, restored, 1).await;
     harness.write(0, vec![1, 2, 3]).await;
     harness.end(false).await;
@@ -492,7 +505,11 @@ fn missing_topic_is_created_by_the_job_and_not_by_its_check() {
         for delivery in ["exactly_once", "at_least_once"] {
             let map =
                 settings(&broker, delivery, &[("delivery", delivery.into()), ("slots", Value::Integer(2))]);
-            let risks = KafkaSink.preflight(&map).await.expect("the broker creates topics");
+            let risks = KafkaSink
+                .configured(&map)
+                .preflight(&arrow_schema::Schema::empty())
+                .await
+                .expect("the broker creates topics");
             assert!(risks.concat().contains("the brokers will create it"), "{risks:?}");
             let read = checked(&map, SinkSettings::read).expect("they are right");
             assert!(partition_count::at_start(&read, false).await.is_err(), "it is still missing");

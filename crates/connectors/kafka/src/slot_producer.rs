@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use weir_connector_api::{CommitContext, Committable, OperatorError, Result, SystemClock};
 use weir_core::Clock;
-use weir_operator_api::{CommitContext, Committable, OperatorError, Result, SystemClock};
 
 use crate::client::UNREACHABLE;
 use crate::direct::{MarkerProducer, Unserved};

@@ -16,18 +16,14 @@
 //! | `group` | consumer group that gets the offsets of checkpoints, for people and tools | none |
 //! | `properties` | further librdkafka properties, like those for TLS and SASL | none |
 
-use std::time::Duration;
-
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{OnMirror, Outlook};
+use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_core::{Settings, SplitIndex, Value};
-use weir_formats::convert::Conversion;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::promotion::{OnMirror, Outlook};
-use weir_operator_api::reconcile::TARGET_KEY;
-use weir_operator_api::rehearsal::RehearsalInput;
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{ReaderContext, Result, SourceReader, Split};
 
 use crate::partitions::{PartitionSplit, commit, discover, list};
 use crate::reader::{KafkaReader, group_offset};
@@ -38,34 +34,36 @@ use crate::source_settings::SourceSettings;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KafkaSource;
 
-weir_connector_kit::source_factory!(KafkaSource, SourceSettings);
+impl SourceFactory for KafkaSource {
+    fn kind(&self) -> &'static str {
+        "kafka_source"
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
+        Some(self)
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = KafkaSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        ignores_parse_errors: |settings| {
-            Conversion::read(settings) == Conversion::FlinkOrNull || settings.has(TARGET_KEY)
-        },
-        confirms_caught_up: true,
-        ..SourceKind::new("kafka_source", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(_: &KafkaSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties {
+            discovery_interval: self.discovery_interval,
+            ignores_parse_errors: self.format.ignores_parse_errors() || self.reads_target,
+            confirms_caught_up: true,
+            ..SourceProperties::new(self.schema.clone(), self.end.is_some())
+        }
     }
 
-    fn replay(factory: &KafkaSource) -> Option<&dyn Replay> {
-        Some(factory)
-    }
-
-    fn describe(self) -> SourceProperties {
-        let is_bounded = self.end.is_some();
-        SourceProperties { schema: self.schema, is_bounded, can_project: false, parallelism_max: None }
-    }
-
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
         let versions = self.schema_versions().await?;
         let with_versions = |split| PartitionSplit { schema_versions: versions.clone(), ..split };
         let found = match self.round {
@@ -80,11 +78,7 @@ impl ConfiguredSource for SourceSettings {
         Ok((0..).zip(&found).map(split).collect())
     }
 
-    fn discovery_interval(&self) -> Option<Duration> {
-        self.discovery_interval
-    }
-
-    async fn discover(self, known: Vec<Value>) -> Result<Vec<Value>> {
+    async fn discover(self: Box<Self>, known: Vec<Value>) -> Result<Vec<Value>> {
         if let Some(round) = &self.round {
             return round.discover(&known);
         }
@@ -93,11 +87,15 @@ impl ConfiguredSource for SourceSettings {
         found.map_err(|error| if error.code == super::client::REFUSED { error.permanent() } else { error })
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], on_mirror: OnMirror) -> Result<Outlook> {
-        crate::mirror::resume(self, splits, on_mirror).await
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        on_mirror: OnMirror,
+    ) -> Result<Outlook> {
+        crate::mirror::resume(*self, splits, on_mirror).await
     }
 
-    async fn job_finished(self, splits: Vec<Split>) -> Result<()> {
+    async fn job_finished(self: Box<Self>, splits: Vec<Split>) -> Result<()> {
         let mut last = Vec::new();
         for split in splits {
             if let Some(offset) = split.position.as_ref().and_then(group_offset) {
@@ -107,11 +105,11 @@ impl ConfiguredSource for SourceSettings {
         blocking(move || commit(&self, &last)).await
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        crate::rehearsal::input(rehearsal).await
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        crate::rehearsal::input(request).await
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(blocking(move || KafkaReader::open(self, context)).await?))
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(blocking(move || KafkaReader::open(*self, context)).await?))
     }
 }

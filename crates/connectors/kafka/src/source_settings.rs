@@ -8,6 +8,8 @@ use std::time::Duration;
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use chrono::DateTime;
 use regex::Regex;
+use weir_connector_api::reconcile::TARGET_KEY;
+use weir_connector_api::{ReaderContext, Result};
 use weir_connector_kit::pattern::matches;
 use weir_core::{Settings, Value};
 use weir_formats::changes::{METADATA_NEEDS_KEY, changelog};
@@ -15,7 +17,6 @@ use weir_formats::json::EnvelopeField;
 use weir_formats::messages::{ReadFormat, RecordPart};
 use weir_formats::schema::read_schema;
 use weir_formats::{Decode, SchemaVersions};
-use weir_operator_api::{ReaderContext, Result};
 
 use crate::client::Connection;
 use crate::headers;
@@ -145,6 +146,8 @@ pub struct SourceSettings {
     pub discovery_interval: Option<Duration>,
     /// Only in a rebuild, which has no consumer group and skips no records.
     pub round: Option<Round>,
+    /// Whether it reads the topic of a sink for a rebuild.
+    pub reads_target: bool,
 }
 
 impl SourceSettings {
@@ -184,6 +187,8 @@ impl SourceSettings {
             None => format.rows(&values),
         };
         let (schema, metadata) = read_metadata(settings, &format, &rows);
+        let is_upsert = keys.as_ref().is_some_and(|keys| keys.is_upsert);
+        let reads_target = is_upsert && settings.internal(TARGET_KEY).is_some();
         Some(SourceSettings {
             connection,
             topics,
@@ -201,6 +206,7 @@ impl SourceSettings {
             commits_offsets,
             is_uncommitted_read: isolation == Some("read_uncommitted"),
             round,
+            reads_target,
         })
     }
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
-use weir_core::{Clock, Value};
-use weir_operator_api::{
-    Gauges, OperatorError, ReaderContext, SourceEvent, SourceFactory, SourceReader, Split, SystemClock,
+use weir_connector_api::{
+    Gauges, OperatorError, ReaderContext, SourceEvent, SourceReader, Split, SystemClock,
 };
-use weir_testkit::KafkaBroker;
+use weir_core::{Clock, Value};
 use weir_testkit::kafka_broker::{Record, WAIT, send};
 use weir_testkit::source_contract::{SettingsMap, SourceOutput, context, lines, read};
+use weir_testkit::{KafkaBroker, TestSource};
 
 use crate::KafkaSource;
 use crate::tests::{by_library, read_all, source, splits, tokio_run};
@@ -240,7 +240,7 @@ fn partitions_found_while_running_are_read_from_their_beginning() {
         broker.create_topic("b-2", 1).await;
         broker.produce("b-2", &records(&rows));
         let descriptions = known.iter().map(|split| split.description.clone()).collect();
-        let found = KafkaSource.discover(&"in".into(), &map, descriptions).await.expect("it answers");
+        let found = KafkaSource.configured(&map).discover(descriptions).await.expect("it answers");
         let split = |description| Split { index: weir_core::SplitIndex(2), description, position: None };
         reader.add_splits(found.into_iter().map(split).collect()).expect("they are new");
         let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("rows") };

@@ -3,12 +3,12 @@
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use rdkafka::producer::Producer;
+use weir_connector_api::Split;
 use weir_core::Value;
-use weir_operator_api::{SourceFactory, Split};
-use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::{Record, WAIT, send};
 use weir_testkit::sink_contract::{SinkHarness, script};
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, context, read};
+use weir_testkit::{KafkaBroker, TestSource};
 
 use crate::{KafkaSink, KafkaSource};
 
@@ -91,7 +91,7 @@ pub(super) fn by_library() -> (&'static str, Value) {
 }
 
 pub(super) async fn splits(map: &SettingsMap) -> Vec<Split> {
-    KafkaSource.enumerate(&"in".into(), map, 1).await.expect("the topic is there")
+    KafkaSource.configured(map).enumerate(1).await.expect("the topic is there")
 }
 
 /// Reads a bounded source to its end.
@@ -180,7 +180,7 @@ fn d5_d7_d8_bounds_discovery_and_lost_records() {
         let known = splits(&map).await.into_iter().map(|split| split.description).collect();
         broker.create_topic("in-2", 2).await;
         broker.produce("in-2", &[(1, "k", Some("{\"id\":1}"))]);
-        let found = KafkaSource.discover(&"in".into(), &map, known).await.expect("the broker answers");
+        let found = KafkaSource.configured(&map).discover(known).await.expect("the broker answers");
         assert_eq!(found.len(), 2);
         assert!(found.iter().all(|split| split.to_string().contains("in-2")), "{found:?}");
         // Records before the position are gone.
@@ -203,7 +203,7 @@ fn d5_d7_d8_bounds_discovery_and_lost_records() {
             }
         };
         assert_eq!(error.code, "kafka-offsets-lost", "{error}");
-        let missing = KafkaSource.enumerate(&"in".into(), &source(&broker, "inn", &[]), 1).await;
+        let missing = KafkaSource.configured(&source(&broker, "inn", &[])).enumerate(1).await;
         let missing = missing.expect_err("there is no such topic");
         assert_eq!(missing.code, "kafka-topic", "{missing}");
         broker.delete_topic("in-2").await;

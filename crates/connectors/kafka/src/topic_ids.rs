@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weir_operator_api::OperatorError;
+use weir_connector_api::OperatorError;
 
 use crate::client::TOPIC;
 use crate::fetched::PartitionStart;

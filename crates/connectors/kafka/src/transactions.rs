@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use rdkafka::consumer::Consumer;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{CheckpointId, Value};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{TIMEOUT, explained};
 use crate::groups::GroupReader;

@@ -159,9 +159,9 @@ impl Turns {
 
 #[cfg(test)]
 mod tests {
-    use weir_operator_api::{MemoryBudget, ReaderContext, SourceEvent, SourceFactory};
-    use weir_testkit::KafkaBroker;
+    use weir_connector_api::{MemoryBudget, ReaderContext, SourceEvent};
     use weir_testkit::source_contract::context;
+    use weir_testkit::{KafkaBroker, TestSource};
 
     use super::*;
     use crate::KafkaSource;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{UInt32Type, UInt64Type};
 use arrow_array::{ArrayRef, BinaryArray, RecordBatch, UInt32Array, UInt64Array};
+use weir_connector_api::{OperatorError, Result, SinkContext, StateScope, StateTable};
 use weir_core::{Changes, KeyGroup};
-use weir_operator_api::{OperatorError, Result, SinkContext, StateScope, StateTable};
 
 use crate::records::{self, OutputRecord, murmur2};
 
@@ -138,8 +138,8 @@ fn read(rows: &RecordBatch) -> Option<Vec<Withheld>> {
 
 #[cfg(test)]
 mod tests {
+    use weir_connector_api::SinkState;
     use weir_core::{KeyGroupRange, RowKeys, SubtaskIndex};
-    use weir_operator_api::SinkState;
     use weir_testkit::sink_contract::context;
 
     use super::*;

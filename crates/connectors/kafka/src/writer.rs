@@ -5,6 +5,10 @@ use std::sync::Arc;
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
+use weir_connector_api::{
+    BackgroundDelivery, BadRecord, BufferShare, OperatorError, OutputPiece, PreparedItem, PreparedOutput,
+    Result, SinkContext, SinkCut, SinkWriter,
+};
 use weir_connector_kit::change_buffer::{ChangeBuffer, ChangeWriter, Refusal, TargetKind};
 use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::Batch;
@@ -12,10 +16,6 @@ use weir_core::batch::{CHANGE_COLUMN, ChangeKind};
 use weir_core::key_hash::hash_columns;
 use weir_formats::messages::{EncodeMessages, Messages};
 use weir_formats::{Encode, json};
-use weir_operator_api::{
-    BackgroundDelivery, BadRecord, BufferShare, OperatorError, OutputPiece, PreparedItem, PreparedOutput,
-    Result, SinkContext, SinkCut, SinkWriter,
-};
 
 use crate::at_once::AtOnce;
 use crate::client::UNREACHABLE;
@@ -410,7 +410,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use arrow_array::{ArrayRef, TimestampMicrosecondArray};
-    use weir_connector_kit::configured::checked;
+    use weir_connector_api::checked;
     use weir_core::Value;
 
     use super::*;

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::Instrument;
 use weir_aws::{AwsError, ErrorKind};
-use weir_operator_api::{
+use weir_connector_api::{
     BackgroundDelivery, BadRecord, BufferShare, Gauges, OperatorError, Result, SinkContext,
 };
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value as Json, json};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use weir_aws::{AwsError, ErrorKind};
-use weir_operator_api::{Gauges, OperatorError, Result};
+use weir_connector_api::{Gauges, OperatorError, Result};
 
 use crate::frontier::{Claim, Cursor, Mark, Origin, Sequence, Shard, WHOLE, cover};
 use crate::source_settings::SourceSettings;

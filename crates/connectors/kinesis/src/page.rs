@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use weir_connector_api::equal_items::with_place;
+use weir_connector_api::{BadRecord, Result};
 use weir_core::{ArrivalTimes, Provenance, ProvenanceBuilder, SourceRecord};
 use weir_formats::messages::frame;
 use weir_formats::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition};
-use weir_operator_api::equal_items::with_place;
-use weir_operator_api::{BadRecord, Result};
 
 use crate::aggregate::{Message, hash, unpack};
 use crate::fetcher::Record;

@@ -9,13 +9,13 @@ use async_trait::async_trait;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tracing::Instrument;
-use weir_core::{Batch, SplitIndex, metric};
-use weir_formats::Decode;
-use weir_operator_api::source::FIRST_LANE;
-use weir_operator_api::{
+use weir_connector_api::source::FIRST_LANE;
+use weir_connector_api::{
     OperatorError, ReaderContext, Reservation, Result, SourceEvent, SourceReader, Split, SplitPosition,
     SplitStart, Stall,
 };
+use weir_core::{Batch, SplitIndex, metric};
+use weir_formats::Decode;
 
 use crate::fetcher::{Fetched, Fetcher, PAGE_BYTES, Returned, Shared, Then};
 use crate::frontier::{Claim, Cursor, Frontier, join};

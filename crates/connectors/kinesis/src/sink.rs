@@ -9,18 +9,18 @@ use async_trait::async_trait;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use weir_aws::ErrorKind;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind};
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::places::Places;
+use weir_connector_api::text::{TextColumn, TimeStyle, can_write};
+use weir_connector_api::{
+    BackgroundDelivery, BadRecord, OperatorError, PreparedOutput, Result, SettingsMap, Sink, SinkContext,
+    SinkCut, SinkFactory, SinkWriter, SystemClock,
+};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::key_hash::is_key_type;
 use weir_core::settings::nearest;
 use weir_core::{Batch, ChangeKind, Settings, SinkInput};
 use weir_formats::messages::{EncodeMessages, RecordPart, WriteFormat};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::text::{TextColumn, TimeStyle, can_write};
-use weir_operator_api::{
-    BackgroundDelivery, BadRecord, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkWriter,
-    SystemClock,
-};
 
 use crate::courier::{Courier, Outgoing, Policy, look};
 use crate::options::SINK;
@@ -83,19 +83,27 @@ impl SinkSettings {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KinesisSink;
 
-weir_connector_kit::sink_factory!(KinesisSink, SinkSettings);
-
-#[async_trait]
-impl ConfiguredSink for SinkSettings {
-    type Factory = KinesisSink;
-
-    const KIND: SinkKind<Self> = SinkKind { restarts_by_subtask: true, ..SinkKind::new(SINK.name, places) };
-
-    fn configure(_: &KinesisSink, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SinkFactory for KinesisSink {
+    fn kind(&self) -> &'static str {
+        SINK.name
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(SinkSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for SinkSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         self.format
             .refusals(&self.values(input))
             .into_iter()
@@ -115,16 +123,16 @@ impl ConfiguredSink for SinkSettings {
         Some(SinkProperties {
             parallelism_max: (has_changes && !has_key).then_some(1),
             takes: if has_changes { SinkInput::FullChanges } else { SinkInput::NewRows },
-            partition_by: (self.policy.is_ordered && has_key).then_some(self.key),
+            partition_by: (self.policy.is_ordered && has_key).then(|| self.key.clone()),
             ..SinkProperties::default()
         })
     }
 
-    async fn settings_at_submission(self, _given: &SettingsMap) -> Result<SettingsMap> {
+    async fn settings_at_submission(self: Box<Self>, _given: &SettingsMap) -> Result<SettingsMap> {
         Ok(self.address.access.settings_at_submission())
     }
 
-    async fn preflight(self) -> Result<Vec<String>> {
+    async fn preflight(self: Box<Self>, _input: &Schema) -> Result<Vec<String>> {
         let stream = Stream::new(&self.address, Arc::new(SystemClock::default()))?;
         look(&stream, self.policy).await?;
         // A request without records is refused either way, and the reason may be a missing right.
@@ -134,7 +142,7 @@ impl ConfiguredSink for SinkSettings {
         }
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let stream = Arc::new(Stream::new(&self.address, Arc::clone(&context.clock))?);
         let values = Arc::new(self.values(&context.input));
         Ok(Box::new(Writer {
@@ -143,7 +151,7 @@ impl ConfiguredSink for SinkSettings {
             courier: Courier::start(Arc::clone(&stream), self.policy, &context),
             subtask: context.subtask.0,
             serial: context.clock.wall_unix_us(),
-            settings: self,
+            settings: *self,
             stream,
             values,
         }))

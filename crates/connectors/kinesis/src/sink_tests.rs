@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use weir_connector_api::{BadRecord, Result, SinkContext, SinkCut};
 use weir_core::Batch;
-use weir_operator_api::{BadRecord, Result, SinkContext, SinkCut, SinkFactory};
 use weir_testkit::sink_contract::{SinkHarness, batch, context, key_of, script};
 use weir_testkit::source_contract::{SettingsMap, SleepClock};
-use weir_testkit::{read_rows, schema};
+use weir_testkit::{TestSink, read_rows, schema};
 
 use crate::KinesisSink;
 use crate::model::Model;
@@ -73,7 +73,15 @@ async fn every_value_gives_a_partition_key() {
         write(&settings, Batch::new(read_rows(&schema("k STRING, n INT"), row), 0)).await.unwrap();
         assert_eq!(model.lock().records[0].key, expected);
         model.lock().denied = "PutRecords";
-        assert!(KinesisSink.preflight(&settings).await.unwrap_err().message.contains("kinesis:PutRecords"));
+        assert!(
+            KinesisSink
+                .configured(&settings)
+                .preflight(&arrow_schema::Schema::empty())
+                .await
+                .unwrap_err()
+                .message
+                .contains("kinesis:PutRecords")
+        );
     }
 }
 
@@ -101,7 +109,10 @@ async fn order_needs_a_stream_that_places_records_by_key() {
     for ordered in ["true", "false"] {
         let (model, settings) = Model::start(1, &[("key", "k"), ("ordered", ordered)]).await;
         model.lock().distribution = "AUTO";
-        assert_eq!(KinesisSink.preflight(&settings).await.is_err(), ordered == "true");
+        assert_eq!(
+            KinesisSink.configured(&settings).preflight(&arrow_schema::Schema::empty()).await.is_err(),
+            ordered == "true"
+        );
     }
 }
 

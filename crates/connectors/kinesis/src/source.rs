@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tokio::task::JoinSet;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest, changed};
+use weir_connector_api::{
+    OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split, SystemClock,
+};
 use weir_core::{Settings, SplitIndex, Value};
-use weir_formats::convert::Conversion;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split, SystemClock};
 
 use crate::fetcher::{oldest_ms, replaced, try_reading};
 use crate::frontier::{ALL_KEYS, Frontier, Origin, Shard, join, load};
@@ -59,34 +60,31 @@ async fn oldest_of_all(stream: &Arc<Stream>, shards: &[Shard], enough_ms: i64) -
     Ok(least_ms)
 }
 
-fn redivide(splits: &[Split], parallelism: u32) -> Option<Vec<Value>> {
-    let (origin, frontier) = join(splits).ok()?;
-    Some(origin?.divide(frontier, parallelism))
+impl SourceFactory for KinesisSource {
+    fn kind(&self) -> &'static str {
+        SOURCE.name
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
 }
 
-weir_connector_kit::source_factory!(KinesisSource, SourceSettings);
-
 #[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = KinesisSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        ignores_parse_errors: |settings| Conversion::read(settings) == Conversion::FlinkOrNull,
-        redivide,
-        confirms_caught_up: true,
-        ..SourceKind::new(SOURCE.name, places)
-    };
-
-    fn configure(_: &KinesisSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties {
+            ignores_parse_errors: self.format.ignores_parse_errors(),
+            confirms_caught_up: true,
+            ..SourceProperties::new(Arc::clone(&self.schema), self.is_bounded)
+        }
     }
 
-    fn describe(self) -> SourceProperties {
-        let SourceSettings { schema, is_bounded, .. } = self;
-        SourceProperties { schema, is_bounded, can_project: false, parallelism_max: None }
-    }
-
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         let (stream, summary) = look(&self).await?;
         let (name, failed) = (&stream.address.name, |error| stream.address.failed(&error));
         summary.check_keys(self.harm_without_keys()).map_err(failed)?;
@@ -134,11 +132,11 @@ impl ConfiguredSource for SourceSettings {
     }
 
     /// A revision goes on from its state, so its start may have expired.
-    async fn check_input(self) -> Result<()> {
-        SourceSettings { skips_lost: true, ..self }.enumerate(1).await.map(drop)
+    async fn check_input(self: Box<Self>) -> Result<()> {
+        Box::new(SourceSettings { skips_lost: true, ..*self }).enumerate(1).await.map(drop)
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         let Some((origin, _)) = descriptions.first().map(load).transpose()? else { return Ok(()) };
         if origin.stream == self.address.name && origin.end_ms.is_some() == self.is_bounded {
             return Ok(());
@@ -150,12 +148,21 @@ impl ConfiguredSource for SourceSettings {
         Err(OperatorError::user("state-incompatible", message))
     }
 
-    async fn input_warnings(self) -> Vec<String> {
+    fn redivide(&self, splits: &[Split], parallelism: u32) -> Option<Vec<Value>> {
+        let (origin, frontier) = join(splits).ok()?;
+        Some(origin?.divide(frontier, parallelism))
+    }
+
+    async fn input_warnings(self: Box<Self>) -> Vec<String> {
         let Ok((stream, summary)) = look(&self).await else { return Vec::new() };
         Vec::from_iter(expired_start(self.start, &summary, stream.now_ms()))
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], _on_mirror: OnMirror) -> Result<Outlook> {
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
         let (_, summary) = look(&self).await?;
         match join(splits)?.0.and_then(|origin| replaced(&origin, &summary)) {
             Some(why) => {
@@ -165,7 +172,7 @@ impl ConfiguredSource for SourceSettings {
         }
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
         let (stream, summary) = look(&self).await?;
         let lasting_ms = summary.horizon_ms(stream.now_ms()) + 6 * HOUR_MS;
         let (start_ms, note) = match self.start {
@@ -173,11 +180,11 @@ impl ConfiguredSource for SourceSettings {
             _ => (lasting_ms, Some("It starts at the oldest records that are kept for six more hours.")),
         };
         let start = Value::Text(time_text(start_ms));
-        let settings = changed(rehearsal.given, &[], [("start", start), ("end", "latest".into())]);
-        Ok(RehearsalInput { note, ..rehearsal.input(settings, Reading::Repeatable).await? })
+        let settings = changed(request.given, &[], [("start", start), ("end", "latest".into())]);
+        Ok(RehearsalInput { note, ..request.input(settings, Reading::Repeatable).await? })
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        crate::reader::open(self, context)
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        crate::reader::open(*self, context)
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
+use weir_connector_api::source::FIRST_LANE;
+use weir_connector_api::{ReaderContext, Result, SourceEvent, SourceReader, Split, SplitEvent};
 use weir_core::random::SplitMix64;
 use weir_core::{Clock, Random, RetryHint, SplitIndex, Value, metric};
-use weir_operator_api::source::FIRST_LANE;
-use weir_operator_api::{ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitEvent};
-use weir_testkit::quick_or_long;
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SleepClock, check, context, lines, resume};
+use weir_testkit::{TestSource, quick_or_long};
 
 use crate::KinesisSource;
 use crate::aggregate::pack;
@@ -21,7 +21,7 @@ const CSV: [(&str, &str); 4] =
     [("format", "csv"), ("schema", "k STRING; n INT"), ("max_records", "7"), ("poll_interval", "0 ms")];
 
 async fn enumerate(settings: &SettingsMap) -> Vec<Split> {
-    KinesisSource.enumerate(&"in".into(), settings, 1).await.unwrap()
+    KinesisSource.configured(settings).enumerate(1).await.unwrap()
 }
 
 /// A context whose clock is so many hours ahead, and does not wait.
@@ -80,7 +80,7 @@ async fn keys_come_once_and_in_order_through_reshards_faults_and_rescales() {
                 let split =
                     |(index, description)| Split { index: SplitIndex(index), description, position: None };
                 splits = (0..)
-                    .zip(KinesisSource.redivide(&splits, parallelism as u32).unwrap())
+                    .zip(KinesisSource.configured(&settings).redivide(&splits, parallelism as u32).unwrap())
                     .map(split)
                     .collect();
             }
@@ -295,11 +295,11 @@ async fn missing_right_or_stream_is_refused_at_submission() {
     for cause in ["DescribeStreamSummary", "ListShards", "GetShardIterator", "GetRecords", "create it"] {
         model.lock().denied = cause;
         model.lock().created_s = i64::from(cause != "create it");
-        let error = KinesisSource.check_input(&"in".into(), &settings).await.unwrap_err();
+        let error = KinesisSource.configured(&settings).check_input().await.unwrap_err();
         assert!(error.code == SETUP && error.message.contains(cause), "{error}");
     }
     settings.insert("stream".into(), "other".into());
-    assert!(KinesisSource.check_restore(&"in".into(), &settings, &[description]).is_err());
+    assert!(KinesisSource.configured(&settings).check_restore(&[description]).is_err());
 }
 
 /// Records that expire in so many minutes, in the second of two shards.
@@ -388,7 +388,7 @@ async fn stream_that_ignores_keys_is_refused_where_they_matter() {
         let (model, settings) = Model::start(1, &[&CSV[..], &[more]].concat()).await;
         let splits = enumerate(&settings).await;
         model.lock().distribution = "AUTO";
-        let refused = KinesisSource.check_input(&"in".into(), &settings).await.unwrap_err();
+        let refused = KinesisSource.configured(&settings).check_input().await.unwrap_err();
         for error in [refused, row(&mut open(&settings, &splits, 0).await).await.unwrap_err()] {
             assert!(error.message.contains("USER_PARTITION_KEY"), "{error}");
         }
@@ -414,8 +414,8 @@ async fn records_without_keys_reach_both_readers_of_a_shard() {
 #[tokio::test]
 async fn expired_start_is_refused_only_for_a_new_job_that_misses_records() {
     let (model, settings) = Model::start(1, &[&CSV[..], &[("start", "2020-03-01T06:00:00Z")]].concat()).await;
-    assert_eq!(KinesisSource.enumerate(&"in".into(), &settings, 1).await.unwrap_err().code, LOST);
-    KinesisSource.check_input(&"in".into(), &settings).await.unwrap();
+    assert_eq!(KinesisSource.configured(&settings).enumerate(1).await.unwrap_err().code, LOST);
+    KinesisSource.configured(&settings).check_input().await.unwrap();
     model.lock().created_s = now_ms() / 1000;
     enumerate(&settings).await;
 }

@@ -7,10 +7,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use weir_aws::{Access, AwsError, Client, ErrorKind, KINESIS};
+use weir_connector_api::places::{DataSet, Places};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Clock, Settings};
 use weir_formats::messages::{REGISTRY, registries};
-use weir_operator_api::places::{DataSet, Places};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::frontier::Shard;
 

@@ -12,13 +12,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use url::Url;
+use weir_connector_api::places::Endpoint;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_connector_kit::guard::private;
 use weir_connector_kit::secret;
 use weir_core::Settings;
 use weir_core::address::Reach;
-use weir_operator_api::places::Endpoint;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::options::SOURCE;
 use crate::{SETUP, UNAVAILABLE};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use arrow_array::{RecordBatch, StringArray};
 use arrow_schema::SchemaRef;
+use weir_connector_api::equal_items::EqualItems;
+use weir_connector_api::{BadRecord, Result};
 use weir_core::{Provenance, ProvenanceBuilder, SourceRecord};
 use weir_formats::messages::{Framing, frame};
 use weir_formats::{BadText, Decode, DecodePosition};
-use weir_operator_api::equal_items::EqualItems;
-use weir_operator_api::{BadRecord, Result};
 
 use crate::BAD_RECORD;
 use crate::wire::{MESSAGE_BYTES_MAX, Message};

@@ -9,12 +9,12 @@ use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::Instrument;
-use weir_core::{Batch, CheckpointId, SplitIndex};
-use weir_formats::{BAD_TEXTS_MAX, Decode};
-use weir_operator_api::{
+use weir_connector_api::{
     BadRecord, OperatorError, ReaderContext, Reservation, Result, RetiredReader, SourceEvent, SourceReader,
     SplitPosition, Stall,
 };
+use weir_core::{Batch, CheckpointId, SplitIndex};
+use weir_formats::{BAD_TEXTS_MAX, Decode};
 
 use crate::ledger::{Ledger, Mark};
 use crate::numbering::Numbering;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use weir_operator_api::{Result, RetiredReader, SplitPosition};
+use weir_connector_api::{Result, RetiredReader, SplitPosition};
 
 use crate::ledger::Ledger;
 use crate::saved;

@@ -3,9 +3,9 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use weir_connector_api::{OperatorError, Result, SplitPosition};
 use weir_core::Value;
 use weir_formats::SchemaVersions;
-use weir_operator_api::{OperatorError, Result, SplitPosition};
 
 use crate::ledger::Mark;
 use crate::numbering::Numbering;

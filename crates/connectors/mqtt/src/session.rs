@@ -17,9 +17,9 @@ use rumqttc::v5::mqttbytes::v5::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
+use weir_connector_api::{Gauges, OperatorError, Result};
 use weir_connector_kit::retry;
 use weir_core::Clock;
-use weir_operator_api::{Gauges, OperatorError, Result};
 
 use crate::broker::{Broker, Stream};
 use crate::ledger::WINDOW;

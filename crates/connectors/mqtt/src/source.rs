@@ -1,15 +1,13 @@
 //! The factory of `mqtt_source`. Only a reader connects under an id that a running job may have.
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::{DataSet, Destination, Places};
+use weir_connector_api::promotion::{Effect, OnMirror, Outlook};
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest};
+use weir_connector_api::{OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_core::{Settings, Value};
-use weir_formats::convert::Conversion;
 use weir_formats::messages::{REGISTRY, registries};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::{DataSet, Destination, Places};
-use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
-use weir_operator_api::rehearsal::{Reading, RehearsalInput};
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::broker::Broker;
@@ -73,29 +71,33 @@ impl SourceSettings {
     }
 }
 
-weir_connector_kit::source_factory!(MqttSource, SourceSettings);
-
-#[async_trait]
-impl ConfiguredSource for SourceSettings {
-    type Factory = MqttSource;
-
-    const KIND: SourceKind<Self> = SourceKind {
-        ignores_parse_errors: |settings| Conversion::read(settings) == Conversion::FlinkOrNull,
-        confirms_caught_up: true,
-        ..SourceKind::new(SOURCE.name, places)
-    };
-
-    fn configure(_: &MqttSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SourceFactory for MqttSource {
+    fn kind(&self) -> &'static str {
+        SOURCE.name
     }
 
-    fn describe(self) -> SourceProperties {
-        let schema = self.schema;
-        SourceProperties { schema, is_bounded: false, can_project: false, parallelism_max: Some(1) }
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(SourceSettings::read(settings)?))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        places(settings)
+    }
+}
+
+#[async_trait]
+impl Source for SourceSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties {
+            parallelism_max: Some(1),
+            ignores_parse_errors: self.format.ignores_parse_errors(),
+            confirms_caught_up: true,
+            ..SourceProperties::new(self.schema.clone(), false)
+        }
     }
 
     /// A session whose id is drawn begins here, so that it has all messages since the submission.
-    async fn enumerate(self, _parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _parallelism: u32) -> Result<Vec<Split>> {
         let schema_versions = self.format.schema_versions().await?;
         let is_drawn = !self.is_temporary && self.client_id.is_none();
         let drawn_id = is_drawn.then(|| draw_client_id(None)).transpose()?;
@@ -115,11 +117,11 @@ impl ConfiguredSource for SourceSettings {
         Ok(vec![Split { index: SPLIT, description: saved::store(&origin), position: None }])
     }
 
-    async fn check_input(self) -> Result<()> {
+    async fn check_input(self: Box<Self>) -> Result<()> {
         self.try_out().await
     }
 
-    fn check_restore(self, descriptions: &[Value]) -> Result<()> {
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         let Some(origin) = descriptions.first().map(saved::load::<Origin>).transpose()? else {
             return Ok(());
         };
@@ -135,7 +137,11 @@ impl ConfiguredSource for SourceSettings {
         Err(OperatorError::user("state-incompatible", message))
     }
 
-    async fn resume_at_standby(self, splits: &mut [Split], _on_mirror: OnMirror) -> Result<Outlook> {
+    async fn resume_at_standby(
+        self: Box<Self>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
         let has_moved = splits.first_mut().map_or(Ok(false), |split| self.move_session(split))?;
         let outlook = if self.is_temporary {
             Outlook::new(Effect::MayLack, "its temporary session has kept no messages")
@@ -149,15 +155,15 @@ impl ConfiguredSource for SourceSettings {
         self.check_input().await.map(|()| outlook)
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        let mut settings = rehearsal.given.clone();
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        let mut settings = request.given.clone();
         only_watch(&mut settings);
         let note = Some("It gives the messages that are published while it is recorded.");
-        Ok(RehearsalInput { note, ..rehearsal.input(settings, Reading::Open).await? })
+        Ok(RehearsalInput { note, ..request.input(settings, Reading::Open).await? })
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        crate::reader::open(self, context)
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        crate::reader::open(*self, context)
     }
 }
 
@@ -167,7 +173,7 @@ mod tests {
     use rumqttc::v5::mqttbytes::v5::Packet;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
-    use weir_operator_api::SourceFactory;
+    use weir_testkit::TestSource;
     use weir_testkit::source_contract::SettingsMap;
 
     use super::*;
@@ -211,8 +217,7 @@ mod tests {
                 }
             }
         };
-        let uid = "in".into();
-        let (_, packet) = tokio::join!(MqttSource.enumerate(&uid, &settings, 1), first_packet);
+        let (_, packet) = tokio::join!(MqttSource.configured(&settings).enumerate(1), first_packet);
         let Packet::Connect(connect, ..) = packet else { panic!("{packet:?}") };
         assert_eq!(connect.properties.unwrap().session_expiry_interval, Some(UNREAD_EXPIRY_S));
     }

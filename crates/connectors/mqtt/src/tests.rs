@@ -8,13 +8,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
+use weir_connector_api::{Gauges, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition};
 use weir_core::{CheckpointId, Clock, RetryHint, Settings, Value};
-use weir_operator_api::{
-    Gauges, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
-};
 use weir_testkit::python::output_of;
 use weir_testkit::source_contract::{SettingsMap, context, lines, resume};
-use weir_testkit::{MqttBroker, SystemClock};
+use weir_testkit::{MqttBroker, SystemClock, TestSource};
 
 use crate::reader::SPLIT;
 use crate::saved::{self, Origin};
@@ -67,7 +65,7 @@ struct Attempt {
 
 impl Attempt {
     async fn submit(settings: &SettingsMap) -> Attempt {
-        Attempt::restore(settings, MqttSource.enumerate(&"in".into(), settings, 1).await.unwrap()).await
+        Attempt::restore(settings, MqttSource.configured(settings).enumerate(1).await.unwrap()).await
     }
 
     async fn restore(settings: &SettingsMap, splits: Vec<Split>) -> Attempt {
@@ -152,7 +150,7 @@ impl Attempt {
 async fn crash_loses_nothing_and_stop_repeats_nothing() {
     let mut broker = MqttBroker::start_with("log_type all");
     let settings = settings(&broker, &[]);
-    let submitted = MqttSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    let submitted = MqttSource.configured(&settings).enumerate(1).await.unwrap();
     publish(&broker, 0..100);
     let mut first = Attempt::restore(&settings, submitted).await;
     assert_eq!(first.read(100).await, texts(0..100));
@@ -372,10 +370,10 @@ async fn long_array_with_a_long_topic_is_a_dead_letter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_and_rehearsals_take_no_share_of_a_group() {
-    let (broker, uid) = (MqttBroker::start_with("log_type all"), "in".into());
+    let broker = MqttBroker::start_with("log_type all");
     let settings = settings(&broker, &[("client_id", "job"), ("topic", "$share/fleet/trucks/+")]);
-    MqttSource.check_input(&uid, &settings).await.unwrap();
-    let input = MqttSource.rehearsal_input(&uid, &settings, 1).await.unwrap();
+    MqttSource.configured(&settings).check_input().await.unwrap();
+    let input = MqttSource.rehearsal_input(&settings, 1).await.unwrap();
     let mut rehearsal = Attempt::restore(&input.settings, input.splits).await;
     rehearsal.read_until_connected().await;
     assert!(!broker.log().contains("$share"), "{}", broker.log());
@@ -400,12 +398,12 @@ async fn array_with_a_bad_item_loses_no_row_at_any_barrier() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_and_rehearsals_leave_the_session_of_a_job_alone() {
-    let (broker, uid) = (MqttBroker::start(), "in".into());
+    let broker = MqttBroker::start();
     let settings = settings(&broker, &[("client_id", "job")]);
     let mut job = Attempt::submit(&settings).await;
     job.read_until_connected().await;
-    MqttSource.check_input(&uid, &settings).await.unwrap();
-    let input = MqttSource.rehearsal_input(&uid, &settings, 1).await.unwrap();
+    MqttSource.configured(&settings).check_input().await.unwrap();
+    let input = MqttSource.rehearsal_input(&settings, 1).await.unwrap();
     let mut rehearsal = Attempt::restore(&input.settings, input.splits).await;
     rehearsal.read_until_connected().await;
     publish(&broker, 0..5);
@@ -414,7 +412,7 @@ async fn checks_and_rehearsals_leave_the_session_of_a_job_alone() {
 
     let descriptions = [job.splits[0].description.clone()];
     let renamed = self::settings(&broker, &[("client_id", "other")]);
-    let fits = |settings| MqttSource.check_restore(&uid, settings, &descriptions).is_ok();
+    let fits = |settings| MqttSource.configured(settings).check_restore(&descriptions).is_ok();
     assert_eq!([&settings, &renamed, &input.settings].map(fits), [true, false, false]);
 }
 
@@ -463,7 +461,7 @@ async fn backlog_is_read_by_windows_and_once_across_a_stop() {
     const COUNT: u32 = 400_000;
     let broker = MqttBroker::start_with("max_queued_messages 0");
     let settings = settings(&broker, &[]);
-    let splits = MqttSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    let splits = MqttSource.configured(&settings).enumerate(1).await.unwrap();
     publish(&broker, 0..COUNT);
     let mut attempt = Attempt::restore(&settings, splits).await;
     let mut rows = attempt.read(65_535).await;
@@ -505,7 +503,7 @@ async fn tls_checks_the_broker_and_shows_a_certificate_and_a_password() {
         let password = format!("${{file:{}}}", path(password));
         let more = [&[("user", "weir"), ("password", &password)], files].concat();
         let settings = settings_at(&format!("mqtts://{address}"), &more);
-        MqttSource.check_input(&"in".into(), &settings).await.map_err(|error| error.message)
+        MqttSource.configured(&settings).check_input().await.map_err(|error| error.message)
     };
     let files = [("certificate", &*certificate), ("client_certificate", &certificate), ("client_key", &key)];
     assert_eq!(check("right", &files).await, Ok(()));
@@ -529,7 +527,7 @@ async fn brokers_that_cannot_keep_messages_are_refused() {
             stream.write_all(answers).await.unwrap();
             stream.read_to_end(&mut Vec::new()).await
         });
-        let error = MqttSource.enumerate(&"in".into(), &settings, 1).await.unwrap_err();
+        let error = MqttSource.configured(&settings).enumerate(1).await.unwrap_err();
         assert!(error.message.contains(reason), "{error:?}");
     }
 }

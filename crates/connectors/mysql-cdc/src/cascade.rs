@@ -7,7 +7,7 @@ use mysql_async::binlog::RowsEventFlags;
 use mysql_async::binlog::events::{RowsEventData, TableMapEvent};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Error, Row};
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::definition::Definition;
 use crate::inspect::{Table, TableName, read_definition};

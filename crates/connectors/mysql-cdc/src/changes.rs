@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use mysql_async::binlog::events::{RowsEventData, TableMapEvent};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::ChangeKind;
-use weir_operator_api::{OperatorError, Result};
 
 use crate::cascade::Parents;
 use crate::column::Shape;

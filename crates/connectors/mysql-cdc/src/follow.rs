@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{Result, Stall};
 use weir_connector_kit::shared_log::{Delivery, Member};
 use weir_core::metric::CHANGE_LAG_MS;
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{Result, Stall};
 
 use crate::changes::Follower;
 use crate::gtid::{GtidSet, Naming};

@@ -1,6 +1,6 @@
 //! Which transactions a server has, by their GTIDs or by their places in its log.
 
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 use weir_postgres::unreachable;
 
 use crate::gtid::{FILE_START, GtidSet, Naming, Place};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::column::{Column, Shape, encoding, is_set_type};
 use crate::definition::{Defined, Definition, Facts};

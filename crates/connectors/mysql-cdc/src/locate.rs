@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use crate::definition::{Alteration, Definition};
 use crate::gtid::{Gtid, GtidSet};

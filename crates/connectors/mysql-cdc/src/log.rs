@@ -4,7 +4,7 @@ use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use mysql_async::binlog::EventFlags;
 use mysql_async::binlog::events::{Event, EventData, GtidEvent, RowsEventData, TableMapEvent};
 use mysql_async::{BinlogStream, BinlogStreamRequest, Sid};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 use weir_postgres::unreachable;
 
 use crate::gtid::{FILE_START, Gtid, GtidSet, Place};

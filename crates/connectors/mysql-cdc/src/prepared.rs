@@ -1,6 +1,6 @@
 //! Looks back in the log for an XA transaction that was prepared before the job's start.
 
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::gtid::{FILE_START, GtidSet, Place};
 use crate::inspect::TableName;

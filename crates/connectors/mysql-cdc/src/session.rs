@@ -4,9 +4,9 @@ use std::fmt::Display;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error, OptsBuilder, Value};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_jdbc::mysql_client::{failure, open};
 use weir_core::hex;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{REFUSED, unreachable};
 
 use crate::column::is_after;

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use mysql_async::prelude::Queryable;
 use tokio::sync::{Mutex, MutexGuard, OnceCell, OwnedSemaphorePermit, Semaphore};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::shared_log::{self, Feed};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::gtid::{GtidSet, Naming};
 use crate::layout::CharacterSets;

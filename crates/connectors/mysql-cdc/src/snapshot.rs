@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use weir_connector_api::Result;
 use weir_core::ChangeKind;
 use weir_core::metric::{IS_SNAPSHOTTING, SNAPSHOT_ROWS_ESTIMATED, SNAPSHOT_ROWS_READ};
-use weir_operator_api::Result;
 use weir_postgres::checksum::Checksum;
 
 use crate::column::{Column, Shape};

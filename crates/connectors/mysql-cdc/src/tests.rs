@@ -32,13 +32,11 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use tokio::time::timeout;
+use weir_connector_api::shared_log::LogSeat;
+use weir_connector_api::{Gauges, ReaderContext, Result, SourceEvent, SourceReader, Split, SystemClock};
 use weir_core::{ChangeKind, Clock, RetryHint, Value};
-use weir_operator_api::shared_log::LogSeat;
-use weir_operator_api::{
-    Gauges, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SystemClock,
-};
-use weir_testkit::MariaDbServer;
 use weir_testkit::source_contract::{self, ReadAttempt, SettingsMap, context, lines, resume};
+use weir_testkit::{MariaDbServer, TestSource};
 
 use crate::MysqlCdcSource;
 use crate::gtid::{GtidSet, Place};
@@ -120,7 +118,7 @@ struct Job {
 
 impl Job {
     async fn submit(settings: SettingsMap) -> Result<Job> {
-        let splits = MysqlCdcSource.enumerate(&"source".into(), &settings, 1).await?;
+        let splits = MysqlCdcSource.configured(&settings).enumerate(1).await?;
         Ok(Job { settings, splits, ..Job::default() })
     }
 
@@ -142,7 +140,8 @@ impl Job {
                 ..context(&self.settings, self.splits.clone(), 2, 3)
             };
             let seat = self.seat.take().unwrap_or_else(LogSeat::alone);
-            self.reader = Some(MysqlCdcSource.log_reader(context, seat).await?);
+            self.reader =
+                Some(MysqlCdcSource.reader(ReaderContext { log_seat: Some(seat), ..context }).await?);
         }
         Ok(self.reader.as_mut().unwrap())
     }
@@ -284,7 +283,7 @@ async fn snapshot_beside_writers_agrees_with_the_log(options: &[&str]) {
     read.unwrap();
     job.assert_mirrors(&server).await;
 
-    let once = MysqlCdcSource.rehearsal_input(&"source".into(), &job.settings, 1).await.unwrap();
+    let once = MysqlCdcSource.rehearsal_input(&job.settings, 1).await.unwrap();
     let attempts = [2, 5, 99].map(|events| ReadAttempt { parallelism: 1, batch_rows: 4, events });
     let output = source_contract::check(&MysqlCdcSource, &once.settings, once.splits, None, &attempts).await;
     assert_eq!(job.rows, output.rows.into_values().flatten().collect());

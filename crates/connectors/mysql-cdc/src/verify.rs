@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::{Clock, RetryHint};
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::checksum::Checksum;
 use weir_postgres::unreachable;
 

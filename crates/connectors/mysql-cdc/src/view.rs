@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use futures::{FutureExt, Stream, TryStreamExt};
 use mysql_async::Error;
 use mysql_async::prelude::Queryable;
+use weir_connector_api::Result;
 use weir_connector_jdbc::mysql_client::print;
-use weir_operator_api::Result;
 use weir_postgres::unreachable;
 
 use crate::column::{Column, is_after};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use weir_connector_api::{Result, Stall};
 use weir_connector_kit::shared_log::{Delivery, Member};
-use weir_operator_api::{Result, Stall};
 
 use crate::checksum::Checksum;
 use crate::decoder::{Change, Decoder, Event};

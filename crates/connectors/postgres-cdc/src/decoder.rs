@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::guard::Fact;
 use crate::identity::type_signature;

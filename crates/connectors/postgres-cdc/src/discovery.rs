@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio_postgres::Client;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use crate::inspect::{CHANGED, REBUILD, SETUP, inspect, not_ready};
 use crate::log::{WATCH_INTERVAL, lock};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio_postgres::Client;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use crate::identity::{Doubt, Identity, Known, LOST_PARTITION, is_same_type};
 use crate::inspect::{CHANGED, Followed, REREAD, ask, inspect};

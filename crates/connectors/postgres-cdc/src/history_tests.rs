@@ -1,7 +1,7 @@
 //! Failovers, restored images, and state that Weir 0.1 has stored.
 
 use bytes::Bytes;
-use weir_connector_kit::configured::checked;
+use weir_connector_api::checked;
 use weir_core::{RetryHint, Value};
 use weir_testkit::PostgresServer;
 

@@ -8,8 +8,8 @@ use std::fmt::Display;
 use arrow_schema::Field;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{Column, Connection, Table, failure, quote, values};
 
 use crate::identity::{Identity, differing, is_text, type_signature};

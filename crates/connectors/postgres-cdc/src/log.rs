@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::{Barrier, OnceCell, Semaphore, watch};
+use weir_connector_api::Result;
 use weir_connector_kit::shared_log::{Feed, Log};
-use weir_operator_api::Result;
 use weir_postgres::{Connection, quote, unreachable};
 
 use crate::inspect::connect;

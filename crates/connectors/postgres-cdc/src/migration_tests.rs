@@ -1,6 +1,6 @@
 //! Migrations: those that keep the rows cost nothing, and those that look alike and change rows stop the job.
 
-use weir_operator_api::replay::Replay;
+use weir_connector_api::replay::Replay;
 use weir_testkit::PostgresServer;
 
 use crate::PostgresCdcSource;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use weir_operator_api::promotion::{Effect, Outlook};
-use weir_operator_api::{Result, SystemClock};
+use weir_connector_api::promotion::{Effect, Outlook};
+use weir_connector_api::{Result, SystemClock};
 
 use crate::inspect::{ask_one, not_ready};
 use crate::position::Position;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
+use weir_connector_api::{Gauges, ReaderContext};
 use weir_core::{Clock, metric};
-use weir_operator_api::{Gauges, ReaderContext};
 
 /// Stands for the time of a commit while the source has read the whole log.
 const CAUGHT_UP: i64 = i64::MAX;

@@ -3,7 +3,7 @@
 //! table only where writes go on, and alters only publications that it has created.
 
 use tokio_postgres::Client;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use weir_postgres::{Table, quote};
 
 use crate::inspect::{REBUILD, ask, ask_one, not_ready, only};

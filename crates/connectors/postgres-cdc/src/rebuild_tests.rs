@@ -1,6 +1,6 @@
 //! Rounds of a rebuild beside a serving run, and the handover to the job's own slot.
 
-use weir_operator_api::replay::{Replay, ReplayRequest, SavedSplit};
+use weir_connector_api::replay::{Replay, ReplayRequest, SavedSplit};
 use weir_testkit::PostgresServer;
 use weir_testkit::source_contract::SettingsMap;
 

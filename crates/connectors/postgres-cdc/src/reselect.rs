@@ -3,7 +3,7 @@
 //! upserts end with the table's rows.
 
 use bytes::Bytes;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use weir_postgres::quote;
 
 use crate::decoder::{Change, Event};

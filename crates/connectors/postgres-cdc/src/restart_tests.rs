@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use weir_connector_kit::configured::checked;
+use weir_connector_api::promotion::OnMirror;
+use weir_connector_api::{SystemClock, checked};
 use weir_core::random::{Random, SplitMix64};
 use weir_core::{Clock, RetryHint};
-use weir_operator_api::promotion::OnMirror;
-use weir_operator_api::{SourceFactory, SystemClock};
 use weir_postgres::{Server, UNREACHABLE};
-use weir_testkit::PostgresServer;
+use weir_testkit::{PostgresServer, TestSource};
 
 use crate::settings::SourceSettings;
 use crate::slot::{IN_USE, LOST};
@@ -356,13 +355,14 @@ async fn g8_status_is_sent_under_backpressure_and_silence_is_an_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promotion_is_refused_once_the_slot_has_passed_the_copy() {
-    let (database, uid) = (server(&[]), "source".into());
+    let database = server(&[]);
     create(&database, "t", "n int");
     let given = settings(&database, "t", &["id INT"], 1);
     let mut job = Job::started(&database, &given).await;
     let mut copy = job.checkpoint().splits;
-    let mut resume =
-        async || crate::PostgresCdcSource.resume_at_standby(&uid, &given, &mut copy, OnMirror::Refuse).await;
+    let mut resume = async || {
+        crate::PostgresCdcSource.configured(&given).resume_at_standby(&mut copy, OnMirror::Refuse).await
+    };
     database.psql("INSERT INTO t VALUES (1, 1)");
     job.catch_up(&database).await;
     assert!(resume().await.unwrap().text.contains("bytes of log from the slot"));

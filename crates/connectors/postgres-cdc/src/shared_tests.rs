@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use weir_connector_api::OperatorError;
+use weir_connector_api::shared_log::LogSeat;
 use weir_core::CheckpointId;
 use weir_core::random::{Random, SplitMix64};
-use weir_operator_api::OperatorError;
-use weir_operator_api::shared_log::LogSeat;
 use weir_testkit::PostgresServer;
 use weir_testkit::source_contract::SettingsMap;
 

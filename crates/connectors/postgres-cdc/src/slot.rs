@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use postgres_protocol::message::frontend;
 use tokio_postgres::{Client, Row};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 use weir_postgres::{failure, quote, unreachable};
 
 use crate::inspect::{Followed, REBUILD, ask, ask_one, inspect, not_ready};

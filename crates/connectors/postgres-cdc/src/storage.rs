@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio_postgres::Client;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use weir_postgres::Table;
 
 use crate::identity::Identity;

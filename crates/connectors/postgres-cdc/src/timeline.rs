@@ -3,7 +3,7 @@
 //!
 //! **Source**: PostgreSQL manual, "Timelines", and `TIMELINE_HISTORY` in "Streaming Replication Protocol".
 
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 use weir_postgres::unreachable;
 
 use crate::inspect::REBUILD;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
-use weir_operator_api::{OperatorError, Result, SystemClock};
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_postgres::{Connection, REFUSED, Server, quote};
 
 use crate::inspect::not_ready;

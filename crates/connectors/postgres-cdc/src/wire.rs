@@ -13,8 +13,8 @@ use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, Scr
 use postgres_protocol::message::backend::Header;
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Clock;
-use weir_operator_api::{OperatorError, Result};
 use weir_postgres::values::SESSION_SETTINGS;
 use weir_postgres::{Socket, of_state, refused, unreachable};
 

@@ -7,7 +7,7 @@
 
 use arrow_schema::{DataType, Schema};
 use memchr::memmem;
-use weir_operator_api::text::TimeStyle;
+use weir_connector_api::text::TimeStyle;
 
 use crate::command::Command;
 use crate::template::{Part, RowTexts, Word};

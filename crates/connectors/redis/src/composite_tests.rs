@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
+use weir_connector_api::lookup::{LookupContext, LookupFactory, LookupTable};
+use weir_connector_api::{Result, SystemClock};
 use weir_core::{Clock, SubtaskIndex, Value};
-use weir_operator_api::lookup::{LookupContext, LookupFactory, LookupTable};
-use weir_operator_api::{Result, SystemClock};
 use weir_testkit::source_contract::SettingsMap;
 use weir_testkit::{RedisServer, read_rows, schema};
 

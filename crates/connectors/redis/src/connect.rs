@@ -16,10 +16,10 @@ use redis::{
     AsyncConnectionConfig, Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, ErrorKind,
     IntoConnectionInfo, RedisError, RedisFuture, TlsCertificates, Value,
 };
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_connector_kit::guard::private;
 use weir_core::address::{AddressGuard, Reach};
-use weir_operator_api::{OperatorError, Result};
 
 use crate::failure::{Failure, NOT_ALLOWED, REFUSED};
 use crate::sink_settings::{Address, shown};

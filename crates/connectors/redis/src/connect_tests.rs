@@ -7,8 +7,8 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use weir_connector_api::{OperatorError, Result, SinkCut};
 use weir_core::{RetryHint, Value};
-use weir_operator_api::{OperatorError, Result, SinkCut};
 use weir_testkit::source_contract::SettingsMap;
 use weir_testkit::{FakeClock, RedisServer, reserved_address};
 

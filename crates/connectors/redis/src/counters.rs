@@ -12,11 +12,11 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
 use arrow_array::{Array, ArrayRef, BinaryArray, Float64Array, Int64Array};
 use async_trait::async_trait;
-use weir_core::{Batch, ChangeKind, Clock};
-use weir_operator_api::{
+use weir_connector_api::{
     BadRecord, BufferShare, OperatorError, PreparedItem, PreparedOutput, Result, SinkContext, SinkCut,
     SinkWriter, StateTable, WriteAheadLog,
 };
+use weir_core::{Batch, ChangeKind, Clock};
 use xxhash_rust::xxh3::{Xxh3Builder, xxh3_64};
 
 use crate::command::{Action, Command, Counter};

@@ -4,7 +4,7 @@
 //! job with that answer, and does not leave it running without effect.
 
 use redis::{ErrorKind, RedisError};
-use weir_operator_api::OperatorError;
+use weir_connector_api::OperatorError;
 
 use crate::sink_settings::shown;
 

@@ -8,8 +8,8 @@
 //! description  {counters: 1, origin: <name>, whole: true if all totals are there}
 //! ```
 
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result};
 
 /// Field of a description with the version of the format.
 const FORMAT: &str = "counters";

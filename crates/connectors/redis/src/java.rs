@@ -5,7 +5,7 @@
 use std::fmt::{Debug, LowerExp};
 
 use arrow_schema::DataType;
-use weir_operator_api::text::{TextColumn, TimeStyle, timestamp_from_millis, write_date, write_timestamp};
+use weir_connector_api::text::{TextColumn, TimeStyle, timestamp_from_millis, write_date, write_timestamp};
 
 /// Stands between the columns of a whole row.
 pub const SEPARATOR: char = '\u{1}';

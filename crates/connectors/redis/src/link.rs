@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, Value};
+use weir_connector_api::{Gauges, Result, SinkContext};
 use weir_connector_kit::retry;
 use weir_core::{Clock, metric};
-use weir_operator_api::{Gauges, Result, SinkContext};
 
 use crate::connect::{Believe, connect};
 use crate::failure::Failure;

@@ -22,12 +22,12 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use redis::Value;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
+use weir_connector_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir_connector_api::places::Places;
+use weir_connector_api::{BadRecord, OperatorError, Result};
 use weir_core::{Clock, Settings};
 use weir_formats::schema::read_schema;
 use weir_formats::{Decode, DecodePosition, json, unreadable_columns};
-use weir_operator_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
-use weir_operator_api::places::Places;
-use weir_operator_api::{BadRecord, OperatorError, Result};
 
 use crate::composite::{Composite, OWNER};
 use crate::connect::{Believe, connect};

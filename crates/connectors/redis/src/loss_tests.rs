@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use weir_core::{CheckpointId, FencingToken, Incarnation, SubtaskIndex, Value};
-use weir_operator_api::{
+use weir_connector_api::{
     CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OutputPiece, Result, SinkContext,
-    SinkCut, SinkFactory, SinkState, SinkWriter, SystemClock,
+    SinkCut, SinkState, SinkWriter, SystemClock,
 };
+use weir_core::{CheckpointId, FencingToken, Incarnation, SubtaskIndex, Value};
 use weir_testkit::sink_contract::{batch, context};
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{FakeClock, RedisServer};
+use weir_testkit::{FakeClock, RedisServer, TestSink};
 
 use crate::RedisSink;
 use crate::increments::read_arguments;
@@ -163,7 +163,7 @@ struct Deleted;
 #[async_trait]
 impl OutputPiece for Deleted {
     async fn read(&self) -> Result<Bytes> {
-        Err(weir_operator_api::OperatorError::internal("the piece does not exist"))
+        Err(weir_connector_api::OperatorError::internal("the piece does not exist"))
     }
 }
 

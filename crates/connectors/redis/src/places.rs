@@ -1,8 +1,8 @@
 //! The keys of a sink or lookup table, and the servers that it connects to (pure).
 
 use redis::{ConnectionAddr, IntoConnectionInfo};
+use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
 use weir_core::Settings;
-use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 
 use crate::sink_settings::read_address;
 

@@ -8,10 +8,10 @@
 
 use async_trait::async_trait;
 use redis::{Cmd, Value as Answer};
-use weir_core::{CheckpointId, Incarnation};
-use weir_operator_api::{
+use weir_connector_api::{
     CommitContext, Committable, CommittedCut, Gauges, OperatorError, Result, SinkCommitter,
 };
+use weir_core::{CheckpointId, Incarnation};
 
 use crate::connect::Believe;
 use crate::failure::REFUSED;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, BinaryArray};
-use weir_operator_api::{OperatorError, Result, StateTable};
+use weir_connector_api::{OperatorError, Result, StateTable};
 
 use crate::operations::Operation;
 

@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{Schema, SchemaRef};
+use weir_connector_api::{BadRecord, JsonRows, Result};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Changes};
-use weir_operator_api::{BadRecord, JsonRows, Result};
 
 use crate::command::{Action, Command};
 use crate::composite::{COLLISION, CompositePlace};

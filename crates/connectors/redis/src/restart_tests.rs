@@ -8,11 +8,11 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use weir_connector_api::{SinkContext, SinkState, SystemClock};
 use weir_core::{Changes, JobId, RowKeys, SubtaskIndex, Value};
-use weir_operator_api::{SinkContext, SinkFactory, SinkState, SystemClock};
 use weir_testkit::sink_contract::context;
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{RedisServer, schema};
+use weir_testkit::{RedisServer, TestSink, schema};
 
 use crate::RedisSink;
 use crate::loss_tests::{Counting, Event};

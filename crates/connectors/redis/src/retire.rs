@@ -2,8 +2,8 @@
 //! script compares that before it writes.
 
 use redis::{Cmd, Value as Answer};
-use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, RETIRED, Step, retired};
-use weir_operator_api::{Gauges, OperatorError, Result};
+use weir_connector_api::promotion::{Effect, Outlook, PrimarySink, RETIRED, Step, retired};
+use weir_connector_api::{Gauges, OperatorError, Result};
 
 use crate::connect::Believe;
 use crate::increments::Origin;
@@ -12,7 +12,7 @@ use crate::publish::fence_key;
 use crate::sink_settings::UnboundSettings;
 use crate::writer::{home_key, one, read, token_text};
 
-/// See [`weir_operator_api::SinkFactory::retire`].
+/// See [`weir_connector_api::Sink::retire`].
 pub async fn retire(settings: UnboundSettings, primary: &PrimarySink, step: Step) -> Result<Outlook> {
     let (context, token) = (&primary.context, token_text(RETIRED));
     let counts = settings.counts();

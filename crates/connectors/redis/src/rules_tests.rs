@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use weir_operator_api::promotion::Effect;
+use weir_connector_api::promotion::Effect;
 use weir_testkit::rules::{FaultySetup, History, Outcome, RefusedUpdate, SinkCheck, Values, updating};
 use weir_testkit::{RedisServer, schema};
 

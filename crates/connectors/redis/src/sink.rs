@@ -13,12 +13,15 @@
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind, checked};
+use weir_connector_api::connector::SinkProperties;
+use weir_connector_api::division::{Division, Shares};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::reconcile::KeyedTarget;
+use weir_connector_api::{
+    CommitContext, Result, SettingsMap, Sink, SinkCommitter, SinkContext, SinkFactory, SinkWriter, checked,
+};
 use weir_core::{Changes, RowKeys, Settings, SinkInput};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::reconcile::KeyedTarget;
-use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkWriter};
 
 use crate::counters::CounterWriter;
 use crate::publish::{CounterCommitter, NothingToPublish};
@@ -29,31 +32,39 @@ use crate::writer::RedisWriter;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RedisSink;
 
-weir_connector_kit::sink_factory!(RedisSink, UnboundSettings);
-
-#[async_trait]
-impl ConfiguredSink for UnboundSettings {
-    type Factory = RedisSink;
-
-    const KIND: SinkKind<Self> = SinkKind {
-        divide_state: |division| Some(crate::writer::divide(division)),
-        // Counters have one subtask, which adds up millions of rows per second.
-        slots: Some(|sink| sink.counts().then_some(1)),
-        ..SinkKind::new("redis_sink", |settings| Some(crate::places::of(settings)))
-    };
-
-    fn configure(_: &RedisSink, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self::read(settings))
+impl SinkFactory for RedisSink {
+    fn kind(&self) -> &'static str {
+        "redis_sink"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(UnboundSettings::read(settings)))
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+}
+
+#[async_trait]
+impl Sink for UnboundSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = self.bind(settings, input)?;
         let takes = read.check_input(settings, input);
         let parallelism_max = read.counts().then_some(1);
         Some(SinkProperties { parallelism_max, takes, ..SinkProperties::default() })
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    /// Counters have one subtask, which adds up millions of rows per second.
+    fn slots(&self) -> Option<u32> {
+        self.counts().then_some(1)
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(crate::writer::divide(division))
+    }
+
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let settings = checked(&context.settings, |problems| self.bind(problems, &context.input))?;
         Ok(match settings.counts() {
             true => Box::new(CounterWriter::open(settings, &context).await?),
@@ -61,12 +72,12 @@ impl ConfiguredSink for UnboundSettings {
         })
     }
 
-    async fn retire(self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
-        crate::retire::retire(self, primary, step).await
+    async fn retire(self: Box<Self>, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(*self, primary, step).await
     }
 
     /// Rows that expire are not written again: they would live for a second time.
-    fn keyed_target(self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
+    fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
         let settings = Settings::new("", given);
         let takes = self.bind(&settings, input)?.check_input(&settings, input);
         let SinkInput::NewestRows { place, state_ttl: None } = takes else { return None };
@@ -77,7 +88,7 @@ impl ConfiguredSink for UnboundSettings {
         })
     }
 
-    async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         if context.slot.is_none() {
             return Ok(Box::new(NothingToPublish));
         }

@@ -63,8 +63,8 @@ impl UnboundSettings {
     }
 
     /// Binds the commands to an input; `None` after recording problems in `settings`.
-    pub fn bind(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkSettings> {
-        let UnboundSettings { address, pipeline, is_by_arrival, templates } = self;
+    pub fn bind(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkSettings> {
+        let UnboundSettings { ref address, pipeline, is_by_arrival, ref templates } = *self;
         let mut commands: Vec<Command> = Vec::new();
         let mut is_right = !templates.is_empty();
         for (index, template) in templates.iter().enumerate() {
@@ -78,7 +78,7 @@ impl UnboundSettings {
                 }
             }
         }
-        is_right.then_some(SinkSettings { address, commands, pipeline, is_by_arrival })
+        is_right.then(|| SinkSettings { address: address.clone(), commands, pipeline, is_by_arrival })
     }
 }
 

@@ -11,9 +11,9 @@
 
 use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Schema};
+use weir_connector_api::text::{TextColumn, TimeStyle, can_write};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
-use weir_operator_api::text::{TextColumn, TimeStyle, can_write};
 
 use crate::java;
 
@@ -146,7 +146,7 @@ impl RowTexts {
     /// Prepares the columns in `used`. `json` has the rows as JSON lines; empty if no template names `{*}`.
     ///
     /// **Errors**: internal; types were checked when the job was submitted.
-    pub fn new(rows: &RecordBatch, used: &[usize], json: Vec<u8>) -> weir_operator_api::Result<RowTexts> {
+    pub fn new(rows: &RecordBatch, used: &[usize], json: Vec<u8>) -> weir_connector_api::Result<RowTexts> {
         let mut columns: Vec<Option<TextColumn>> = (0..rows.num_columns()).map(|_| None).collect();
         for index in used {
             columns[*index] = Some(TextColumn::new(rows.column(*index))?);

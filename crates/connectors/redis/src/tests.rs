@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
+use weir_connector_api::{
+    BadRecord, OperatorError, SinkContext, SinkCut, SinkState, SinkWriter, SystemClock,
+};
 use weir_core::batch::AGAIN_KEY;
 use weir_core::{Batch, Settings, SinkInput, SubtaskIndex, Value};
-use weir_operator_api::{
-    BadRecord, OperatorError, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter, SystemClock,
-};
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, context, script};
 use weir_testkit::source_contract::SettingsMap;
-use weir_testkit::{RedisServer, read_rows, schema};
+use weir_testkit::{RedisServer, TestSink, read_rows, schema};
 
 use crate::RedisSink;
 

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use redis::{Cmd, RedisError, Value as Answer, from_redis_value};
-use weir_core::{Batch, Clock, FencingToken, JobId, OperatorUid, Value};
-use weir_operator_api::division::{Division, Shares, saved_parallelism};
-use weir_operator_api::{
+use weir_connector_api::division::{Division, Shares, saved_parallelism};
+use weir_connector_api::{
     BadRecord, BufferShare, Gauges, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkState,
     SinkWriter,
 };
+use weir_core::{Batch, Clock, FencingToken, JobId, OperatorUid, Value};
 
 use crate::connect::Believe;
 use crate::failure::REFUSED;
@@ -532,7 +532,7 @@ mod tests {
     fn few_shares_tell_a_subtask_what_the_whole_state_does() {
         for (parallelism, last_life) in [(40, "1 a"), (40, ""), (13, "1 a"), (100, "2 a"), (300, "1 a")] {
             let whole = Vec::from_iter((0..39).map(|at| state(at, "1 a")).chain([state(39, last_life)]));
-            let divided = divided(&crate::RedisSink, &whole, parallelism);
+            let divided = divided(|of| Some(divide(of)), &whole, parallelism);
             assert!(divided.iter().flatten().count() <= 3 * 40 + parallelism as usize);
             for (index, own) in (0..).zip(&divided) {
                 let read = |states: &[SinkState]| {

@@ -15,7 +15,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
-use weir_operator_api::{BadRecord, OperatorError, Result};
+use weir_connector_api::{BadRecord, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::debezium::EventPlan;

@@ -10,7 +10,7 @@ use arrow_array::types::{
 };
 use arrow_array::{Array, ArrowPrimitiveType, ListArray, RecordBatch, StructArray};
 use arrow_schema::{DataType, Schema, TimeUnit};
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use super::resolve::{name, named};
 use super::schema::{AvroSchema, AvroType, Meaning, TypeId};

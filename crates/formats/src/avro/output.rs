@@ -4,8 +4,8 @@
 //! the other one, its readers would misread it, and keys would get other bytes and other partitions.
 
 use arrow_schema::Schema;
+use weir_connector_api::Result;
 use weir_core::Settings;
-use weir_operator_api::Result;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::derive::{legacy_schema_of, schema_of};

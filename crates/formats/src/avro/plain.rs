@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Settings;
-use weir_operator_api::{OperatorError, Result};
 
 use super::AvroRecords;
 use super::output::{AVRO_SCHEMA, read_schema};

@@ -22,8 +22,8 @@ use std::ops::Range;
 
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{DataType, Schema, SchemaRef};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Settings;
-use weir_operator_api::{OperatorError, Result};
 
 use super::CsvSyntax;
 use super::dialect::{DELIMITERS, sample};

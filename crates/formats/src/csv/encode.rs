@@ -7,7 +7,7 @@
 
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use super::CsvSyntax;
 use crate::Encode;

@@ -19,7 +19,7 @@
 
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use super::field_order::{FieldOrder, NextField};
 use super::scan::{

@@ -5,8 +5,8 @@
 use arrow_array::{Array, RecordBatch};
 use arrow_buffer::NullBuffer;
 use arrow_schema::Schema;
-use weir_operator_api::Result;
-use weir_operator_api::json_rows::{write_quoted, write_value};
+use weir_connector_api::Result;
+use weir_connector_api::json_rows::{write_quoted, write_value};
 
 use super::without_nulls;
 use crate::Encode;

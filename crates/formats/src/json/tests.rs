@@ -7,7 +7,7 @@ use arrow_schema::{Field, Schema, SchemaRef};
 use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use serde_json::{Map, Number, Value, json};
-use weir_operator_api::JsonRows;
+use weir_connector_api::JsonRows;
 
 use super::{Decoder, Encoder};
 use crate::convert::Conversion;

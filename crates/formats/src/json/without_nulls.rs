@@ -1,10 +1,10 @@
 //! Writes JSON without the fields of rows that are null. As in Flink, arrays and maps keep their nulls.
 
 use arrow_array::Array;
+use weir_connector_api::json_rows::{write_quoted, write_value};
+use weir_connector_api::text::{TextColumn, list_range};
 use weir_core::ChangeKind;
 use weir_core::data_type::map_value;
-use weir_operator_api::json_rows::{write_quoted, write_value};
-use weir_operator_api::text::{TextColumn, list_range};
 
 /// Appends one row of these columns as an object.
 pub(super) fn write_row<'a>(

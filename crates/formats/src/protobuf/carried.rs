@@ -10,9 +10,9 @@ use prost_reflect::prost::Message;
 use prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
 use prost_reflect::{DescriptorPool, FileDescriptor};
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
+use weir_connector_api::job_files;
 use weir_connector_kit::secret;
 use weir_core::Value;
-use weir_operator_api::job_files;
 
 use super::{FILE, Sources, compiled};
 use crate::registry::{RegisteredSchema, SchemaKind};

@@ -1,7 +1,7 @@
 //! Reads messages as a plan says (pure). Anybody may have written the bytes: lengths are checked before they
 //! are believed.
 
-use weir_operator_api::text;
+use weir_connector_api::text;
 
 use super::resolve::{Encoding, FieldPlan, MessagePlan, Reading};
 use crate::column::ColumnBuilder;

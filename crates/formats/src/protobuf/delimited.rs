@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
-use weir_operator_api::{BadRecord, OperatorError, Result};
+use weir_connector_api::{BadRecord, OperatorError, Result};
 
 use super::MessageType;
 use super::decode::Input;

@@ -12,8 +12,8 @@ use std::ops::Range;
 use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type::map_value;
-use weir_operator_api::{OperatorError, Result};
 
 use super::compiled;
 use super::decode::{EIGHT_BYTES, FOUR_BYTES, VARINT, WITH_LENGTH};

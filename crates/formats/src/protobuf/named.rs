@@ -3,8 +3,8 @@
 
 use arrow_schema::Schema;
 use prost_reflect::{DescriptorPool, FileDescriptor, MessageDescriptor};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Settings;
-use weir_operator_api::{OperatorError, Result};
 
 use super::carried::{self, DESCRIPTOR_SET, PROTO, PROTO_FILE};
 use super::encode::ProtobufEncoder;

@@ -3,8 +3,8 @@
 
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Settings;
-use weir_operator_api::{OperatorError, Result};
 
 use super::MessageType;
 use super::delimited::DAMAGED;

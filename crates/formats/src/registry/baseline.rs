@@ -4,8 +4,8 @@
 //! They are the newest ones when the job is submitted, unless the user names them. The source keeps them in
 //! its splits, so they are the same on all subtasks and after every restart.
 
+use weir_connector_api::Result;
 use weir_connector_kit::pattern::{is_pattern, matches};
-use weir_operator_api::Result;
 
 use super::client::SubjectVersion;
 use super::settings::VERSION_MAX;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Certificate, Method, RequestBuilder, StatusCode, Url};
 use serde_json::{Value, json};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::{hosts, private};
 use weir_connector_kit::retry::StatusClass;
 use weir_core::address::Reach;
 use weir_core::residency::{self, Destination, Endpoint};
 use weir_http::{Builder, GuardedClient, Proxies};
-use weir_operator_api::{OperatorError, Result};
 
 use super::settings::look_up;
 use super::{INCOMPATIBLE, REFUSED, RegistrySettings, UNREACHABLE};

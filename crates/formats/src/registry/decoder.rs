@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
-use weir_operator_api::{OperatorError, ReaderContext, Result, Stall};
+use weir_connector_api::{OperatorError, ReaderContext, Result, Stall};
 
 use super::writers::{Writer, Writers};
 use super::{RegistrySettings, WriterFormat, schema_id};

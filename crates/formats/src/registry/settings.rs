@@ -5,9 +5,9 @@
 
 use arrow_schema::Schema;
 use reqwest::Url;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::settings::nearest;
 use weir_core::{Settings, Value};
-use weir_operator_api::{OperatorError, Result};
 
 use super::REFUSED;
 use crate::SchemaVersions;

@@ -1,8 +1,8 @@
 //! Where the schema of a sink is registered, and under which name. The formats make the schema, and ask here
 //! for its id.
 
+use weir_connector_api::Result;
 use weir_core::Settings;
-use weir_operator_api::Result;
 
 use super::{Registry, RegistrySettings, SchemaKind};
 use crate::messages::RecordPart;

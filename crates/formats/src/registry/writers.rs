@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use weir_connector_api::{Gauges, OperatorError, ReaderContext, Result, Stall};
 use weir_connector_kit::pattern::matches;
 use weir_core::backoff::Backoff;
 use weir_core::{Clock, OperatorUid, metric};
-use weir_operator_api::{Gauges, OperatorError, ReaderContext, Result, Stall};
 
 use super::baseline::Baseline;
 use super::changes::WrittenFields;

@@ -8,10 +8,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use weir_client::dead_letters::{self, Chosen, Filter, KeptLetters, Letter};
 use weir_client::rules::RulesJob;
+use weir_connector_api::job_files;
 use weir_core::metric;
 use weir_graph::SubmittedJob;
 use weir_graph::rules::{RULES, Rule};
-use weir_operator_api::job_files;
 use weir_proto::{convert, v1};
 
 use crate::error::{ApiError, Result};

@@ -2,7 +2,7 @@
 
 use weir_client::jobs::state_name;
 use weir_client::stop::stop_job;
-use weir_operator_api::text::{TimeStyle, write_timestamp};
+use weir_connector_api::text::{TimeStyle, write_timestamp};
 use weir_proto::v1;
 use weir_sql::JobCommand;
 

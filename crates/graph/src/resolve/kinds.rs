@@ -235,7 +235,7 @@ impl Context<'_> {
         let mut typed = TypedOperator::new(source.schema);
         typed.parallelism_max = source.parallelism_max;
         typed.can_project = source.can_project;
-        typed.takes_store_keys = self.catalog.takes_store_keys(kind_name, self.settings);
+        typed.takes_store_keys = source.takes_store_keys;
         Some(typed)
     }
 

@@ -61,7 +61,13 @@ impl Catalog for FakeCatalog {
         let columns =
             [("a", DataType::Int64), ("b", DataType::Utf8), ("c", DataType::Utf8), ("t", event_time_type())];
         let schema = Arc::new(Schema::new(columns.map(|(name, kind)| Field::new(name, kind, true)).to_vec()));
-        Some(SourceDescription { schema, is_bounded: true, can_project: true, parallelism_max: None })
+        Some(SourceDescription {
+            schema,
+            is_bounded: true,
+            can_project: true,
+            parallelism_max: None,
+            takes_store_keys: settings.has("stored"),
+        })
     }
 
     fn takes_store_keys(&self, _: &str, settings: &Settings<'_>) -> bool {

@@ -50,7 +50,13 @@ impl Catalog for TestCatalog {
             schema = Changes::Full { keys: RowKeys::one(&key) }.annotate(&schema);
         }
         let is_bounded = settings.boolean("endless") != Some(true);
-        Some(SourceDescription { schema, is_bounded, can_project: false, parallelism_max: None })
+        Some(SourceDescription {
+            schema,
+            is_bounded,
+            can_project: false,
+            parallelism_max: None,
+            takes_store_keys: false,
+        })
     }
 
     fn lookup_table(&self, kind: &str, settings: &Settings<'_>, _: &[String]) -> Option<LookupDescription> {

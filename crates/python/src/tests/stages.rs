@@ -1,6 +1,6 @@
 //! Stages in real children.
 
-use weir_operator_api::stage::{KeyState, LogChange, Step, StepResult, Work};
+use weir_connector_api::stage::{KeyState, LogChange, Step, StepResult, Work};
 
 use super::*;
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use weir_connector_api::text::{read_timestamp, timestamp_from_millis};
 use weir_core::settings::parse_duration;
 use weir_core::{EventTime, Value};
 use weir_graph::document::read_value;
-use weir_operator_api::text::{read_timestamp, timestamp_from_millis};
 
 use super::choices;
 use super::rows::{Row, Rows, read_text, row_of};

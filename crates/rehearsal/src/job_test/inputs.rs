@@ -8,12 +8,12 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use weir_connector_api::lookup::{LookupFactories, LookupFactory, LookupTable};
+use weir_connector_api::{Registry, SourceEvent, SourceReader, Split};
 use weir_core::{ArrivalTimes, Batch, ChangeKind, OperatorUid, Settings, Value};
 use weir_graph::lookup::Lookup;
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, PlannedOperator};
-use weir_operator_api::lookup::{LookupFactories, LookupFactory, LookupTable};
-use weir_operator_api::{Registry, SourceEvent, SourceReader, Split};
 
 use super::clock::TestClock;
 use super::file::{Action, Test};
@@ -116,8 +116,7 @@ impl Inputs {
         for (vertex, _, step) in nodes(plan) {
             let undescribed = || format!("the connector of '{}' does not describe it", step.uid);
             if step.role == PlannedRole::Source {
-                let settings = Settings::new("", &step.settings);
-                let described = registry.source(&step.kind).and_then(|real| real.describe(&settings));
+                let described = registry.describe_source(&step.kind, &step.settings);
                 let input = Input::new(step, described.with_context(undescribed)?.schema, tested);
                 let given = input.given(test, &step.output)?;
                 let (replay, event_counts) = record(step, given, &directory.join(vertex.to_string()), clock)?;

@@ -7,11 +7,11 @@ use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use weir_core::{OperatorUid, Settings};
-use weir_operator_api::lookup::{
+use weir_connector_api::lookup::{
     FoundRows, IndexedRows, LookupContext, LookupFactory, LookupProperties, LookupTable,
 };
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
+use weir_core::{OperatorUid, Settings};
 
 /// The rows that a test has given last.
 pub struct GivenTable {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
+use weir_connector_api::Registry;
 use weir_core::OperatorUid;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_graph::plan::PlannedRole;
 use weir_graph::push::REPLY_SINK;
 use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
-use weir_operator_api::Registry;
 
 use super::file::{Action, Expectation, Expected, Test};
 use super::record::{Recorded, RecordedOutput};

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use anyhow::Context;
 use arrow_array::RecordBatch;
+use weir_connector_api::lookup::LookupFactories;
+use weir_connector_api::text::{TimeStyle, write_timestamp};
+use weir_connector_api::{OperatorMetrics, SourceEvent, SplitEvent};
 use weir_core::{
     Barrier, CheckpointId, Clock, EventTime, KeyGroupRange, OperatorUid, Passage, SplitIndex, StreamElement,
     SubtaskIndex,
 };
 use weir_graph::plan::PlannedRole;
 use weir_graph::{Edge, JobPlan, OperatorKind, PlannedOperator, Vertex};
-use weir_operator_api::lookup::LookupFactories;
-use weir_operator_api::text::{TimeStyle, write_timestamp};
-use weir_operator_api::{OperatorContext, OperatorMetrics, SourceEvent, SplitEvent, StateStores};
+use weir_operator_api::{OperatorContext, StateStores};
 use weir_worker::TaskError;
 use weir_worker::input::WatermarkValve;
 use weir_worker::input::watermark::WatermarkChange;

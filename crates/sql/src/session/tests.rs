@@ -94,7 +94,13 @@ impl Catalog for FakeConnectors {
             let keys = RowKeys::one(&settings.required_texts("key"));
             schema = Changes::Upsert { keys, inserts: Inserts::MayReplace }.annotate(&Schema::new(fields));
         }
-        Some(SourceDescription { schema, is_bounded: true, can_project: false, parallelism_max: None })
+        Some(SourceDescription {
+            schema,
+            is_bounded: true,
+            can_project: false,
+            parallelism_max: None,
+            takes_store_keys: false,
+        })
     }
 
     fn lookup_table(&self, kind: &str, settings: &Settings<'_>, _: &[String]) -> Option<LookupDescription> {

@@ -64,7 +64,13 @@ impl Catalog for FakeConnectors {
         }
         let schema = changes.annotate(&Schema::new(fields));
         let is_bounded = kind != "datagen" || settings.has("rows");
-        Some(SourceDescription { schema, is_bounded, can_project: false, parallelism_max: None })
+        Some(SourceDescription {
+            schema,
+            is_bounded,
+            can_project: false,
+            parallelism_max: None,
+            takes_store_keys: false,
+        })
     }
 
     fn sink(&self, kind: &str, _settings: &Settings<'_>, _input: &Schema) -> Option<SinkDescription> {

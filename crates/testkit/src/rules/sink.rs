@@ -9,20 +9,21 @@ use arrow_array::cast::AsArray;
 use arrow_array::{BooleanArray, Int8Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::filter::filter_record_batch;
+use weir_connector_api::sink::Lull;
+use weir_connector_api::{
+    BadRecord, CommitContext, CommitControl, Committable, CommittedCut, PreparedOutput, Result,
+    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
+};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{
     Batch, ChangeKind, CheckpointId, Incarnation, JobId, KeyGroup, KeyGroupRange, Settings, SubtaskIndex,
-};
-use weir_operator_api::sink::Lull;
-use weir_operator_api::{
-    BadRecord, CommitContext, CommitControl, Committable, CommittedCut, PreparedOutput, Result,
-    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
 };
 
 use super::{
     DEADLINE, EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, Values, assert_fails,
     assert_rows, assert_stops,
 };
+use crate::TestSink;
 use crate::sink_contract::{KEY_GROUPS, committables, context, token};
 use crate::source_contract::SettingsMap;
 use crate::{SystemClock, read_rows};
@@ -209,7 +210,7 @@ impl<'a> Job<'a> {
         let added = self.factory.settings_at_submission(&self.settings).await?;
         self.settings.extend(added);
         self.describe();
-        self.factory.preflight_with_input(&self.settings, &self.input).await?;
+        self.factory.configured(&self.settings).preflight(&self.input).await?;
         self.start().await
     }
 
@@ -227,12 +228,16 @@ impl<'a> Job<'a> {
         self.attempt += 1;
         self.writers.clear();
         if !self.states.is_empty() {
-            self.factory.check_restore(&self.settings, &self.input, &self.states)?;
+            self.factory.configured(&self.settings).check_restore(&self.input, &self.states)?;
         }
-        for slot in 0..self.factory.slots(&self.settings).unwrap_or(0) {
+        for slot in 0..self.factory.configured(&self.settings).slots().unwrap_or(0) {
             self.committer(Some(SubtaskIndex(slot))).await?.fence().await?;
         }
-        let states = crate::sink_contract::divided(self.factory, &self.states, self.parallelism);
+        let states = crate::sink_contract::divided(
+            |division| self.factory.configured(&self.settings).divide_state(division),
+            &self.states,
+            self.parallelism,
+        );
         for (subtask, restored) in (0..).zip(states) {
             let context = SinkContext {
                 job: self.id,
@@ -331,7 +336,7 @@ impl<'a> Job<'a> {
     }
 
     async fn publish(&mut self, cut: CommittedCut, output: &[Committable]) -> Result<()> {
-        let slots = match self.factory.slots(&self.settings) {
+        let slots = match self.factory.configured(&self.settings).slots() {
             Some(count) => (0..count).map(SubtaskIndex).map(Some).collect(),
             None => vec![None],
         };

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use weir_connector_api::{BadRecord, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split};
 use weir_core::{ChangeKind, CheckpointId, Settings, SplitIndex};
-use weir_operator_api::{BadRecord, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split};
 
 use super::{
     DEADLINE, FaultySetup, History, Migration, Outcome, RefusedUpdate, Values, assert_fails, assert_rows,
     assert_stops,
 };
 use crate::SystemClock;
+use crate::TestSource;
 use crate::source_contract::{SettingsMap, context, lines, resume};
 
 /// After so long without an event, a checkpoint is taken.
@@ -151,13 +152,13 @@ impl<'a> SourceCheck<'a> {
     }
 
     async fn submit(&mut self) -> Result<()> {
-        self.splits = self.factory.enumerate(&UID.into(), &self.settings, 1).await?;
+        self.splits = self.factory.configured(&self.settings).enumerate(1).await?;
         self.open(self.splits.clone()).await
     }
 
     async fn restore(&mut self, mut unfinished: Vec<Split>) -> Result<()> {
         let descriptions: Vec<_> = unfinished.iter().map(|split| split.description.clone()).collect();
-        self.factory.check_restore(&UID.into(), &self.settings, &descriptions)?;
+        self.factory.configured(&self.settings).check_restore(&descriptions)?;
         unfinished.extend(self.discover().await);
         self.open(unfinished).await
     }
@@ -178,8 +179,7 @@ impl<'a> SourceCheck<'a> {
     async fn discover(&mut self) -> Vec<Split> {
         let count = self.splits.len();
         let known = self.splits.iter().map(|split| split.description.clone()).collect();
-        for description in self.factory.discover(&UID.into(), &self.settings, known).await.unwrap_or_default()
-        {
+        for description in self.factory.configured(&self.settings).discover(known).await.unwrap_or_default() {
             let index = SplitIndex(self.splits.len() as u32);
             self.splits.push(Split { index, description, position: None });
         }
@@ -215,7 +215,7 @@ impl<'a> SourceCheck<'a> {
     async fn step(&mut self) -> Result<bool> {
         let Ok(event) = timeout(QUIET, self.reader().next()).await else {
             self.take_checkpoint()?;
-            if self.factory.discovery_interval(&UID.into(), &self.settings).is_some() {
+            if self.factory.configured(&self.settings).describe().discovery_interval.is_some() {
                 let found = self.discover().await;
                 self.reader().add_splits(found)?;
             }

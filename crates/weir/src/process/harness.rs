@@ -12,15 +12,15 @@ use arrow::compute::{concat, concat_batches, take_arrays};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use arrow::json::ReaderBuilder;
 use arrow::row::{RowConverter, SortField};
+use weir_connector_api::process::ProcessFactory;
 use weir_core::batch::{event_time_index, event_time_type, with_event_time};
 use weir_core::key_group::KEY_GROUP_COUNT_DEFAULT;
 use weir_core::{Batch, Clock, EventTime, KeyGroupRange, OutputTag, Settings, SubtaskIndex, data_type};
 use weir_graph::process::{BROADCAST_STATE, Process, SECOND_INPUT, declare};
-use weir_operator_api::process::ProcessFactory;
 use weir_operator_api::{
     BadRecord, Operator, OperatorContext, Output, Progress, SplitEvent, StateStores, StateTable,
 };
-use weir_operators::process::{decode_entries, entries_table};
+use weir_operators::process::{FunctionFactory, decode_entries, entries_table};
 
 use super::{ProcessFunction, Setup, Timestamp};
 use crate::client::submission::RefusedJob;
@@ -33,7 +33,7 @@ const BATCH_ROWS: usize = 1024;
 /// Describes the inputs and the settings of a [`Harness`].
 #[derive(Clone)]
 pub struct HarnessBuilder {
-    factory: Arc<dyn ProcessFactory>,
+    factory: Arc<FunctionFactory>,
     first: InputDescription,
     second: InputDescription,
     has_broadcast: bool,

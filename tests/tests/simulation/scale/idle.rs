@@ -1,35 +1,34 @@
 //! `idle_source`: one split per subtask, without rows and without an end.
 
-use std::collections::BTreeMap;
-
 use async_trait::async_trait;
-use weir_core::{OperatorUid, Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::{
-    ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::{
+    ReaderContext, Result, Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
 };
+use weir_core::{Settings, SplitIndex, Value};
 
 use crate::source::TopicSource;
 
 /// Keeps a job running.
 pub struct IdleSource;
 
-#[async_trait]
 impl SourceFactory for IdleSource {
     fn kind(&self) -> &'static str {
         "idle_source"
     }
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        Some(SourceProperties { is_bounded: false, ..TopicSource.describe(settings)? })
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(IdleSource))
+    }
+}
+
+#[async_trait]
+impl Source for IdleSource {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties { is_bounded: false, ..TopicSource.describe() }
     }
 
-    async fn enumerate(
-        &self,
-        _: &OperatorUid,
-        _: &BTreeMap<String, Value>,
-        count: u32,
-    ) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, count: u32) -> Result<Vec<Split>> {
         let split = |index: u32| {
             let description = Value::from([("partition", i64::from(index).into())]);
             Split { index: SplitIndex(index), description, position: None }
@@ -37,7 +36,7 @@ impl SourceFactory for IdleSource {
         Ok((0..count).map(split).collect())
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(Reader(context.splits.iter().map(|split| split.index).collect())))
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
-use weir_core::{OperatorUid, Settings, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::rehearsal::RehearsalInput;
-use weir_operator_api::{
-    ReaderContext, Registry, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
+use weir_connector_api::{
+    ReaderContext, Registry, Result, Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
 };
+use weir_core::{Settings, Value};
 use weir_rehearsal::Run;
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{self, ReadAttempt};
 
 use super::{Stage, short};
@@ -36,35 +37,33 @@ pub(super) fn with_partitions(registry: Registry) -> Registry {
     registry.with_source(Partitions(files))
 }
 
-#[async_trait]
 impl SourceFactory for Partitions {
     fn kind(&self) -> &'static str {
         "partitions"
     }
 
-    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
-        self.0.describe(settings)
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(ConfiguredPartitions(self.0.configure(settings)?)))
+    }
+}
+
+struct ConfiguredPartitions(Box<dyn Source>);
+
+#[async_trait]
+impl Source for ConfiguredPartitions {
+    fn describe(&self) -> SourceProperties {
+        self.0.describe()
     }
 
-    async fn enumerate(
-        &self,
-        uid: &OperatorUid,
-        given: &BTreeMap<String, Value>,
-        _: u32,
-    ) -> Result<Vec<Split>> {
-        self.0.enumerate(uid, given, 1).await
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {
+        self.0.enumerate(1).await
     }
 
-    async fn rehearsal_input(
-        &self,
-        uid: &OperatorUid,
-        given: &BTreeMap<String, Value>,
-        _: u32,
-    ) -> Result<RehearsalInput> {
-        self.0.rehearsal_input(uid, given, 1).await
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        self.0.rehearsal_input(request).await
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(PartitionReader(self.0.reader(context).await?)))
     }
 }
@@ -107,7 +106,7 @@ async fn rows_in_order(
     settings: &BTreeMap<String, Value>,
     attempt: &ReadAttempt,
 ) -> Vec<(u64, i64)> {
-    let splits = factory.enumerate(&"rows".into(), settings, 1).await.unwrap();
+    let splits = factory.configured(settings).enumerate(1).await.unwrap();
     let mut open = splits.clone();
     let mut rows = Vec::new();
     while !open.is_empty() {
@@ -141,7 +140,7 @@ async fn partitions_advance_together_in_an_order_that_batches_restores_and_recor
         for (batch_rows, events) in [(1000, 2000), (5, 17), (2, 111)] {
             let attempt = ReadAttempt { parallelism: 2, batch_rows, events };
             orders.push(rows_in_order(factory, &source.settings, &attempt).await);
-            let splits = factory.enumerate(&"rows".into(), &source.settings, 1).await.unwrap();
+            let splits = factory.configured(&source.settings).enumerate(1).await.unwrap();
             let all = source_contract::check(factory, &source.settings, splits, None, &[attempt]).await;
             assert_eq!(all.bad.len(), 31);
         }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use weir_connector_api::{BadRecord, OperatorMetrics, SplitEvent};
 use weir_core::{Batch, ErrorDomain, EventTime, OperatorUid, StreamElement};
 use weir_graph::Target;
 use weir_graph::config::{FAIL_ON_FIRST, LetterOptions, costs_data};
-use weir_operator_api::{BadRecord, OperatorMetrics, Output, OutputTag, SplitEvent};
+use weir_operator_api::{Output, OutputTag};
 
 use super::{Call, Chain, PendingOutput};
 use crate::error::TaskError;

@@ -12,14 +12,14 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
 use tokio::sync::watch;
-use weir_core::{Batch, CheckpointId, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
-use weir_operator_api::connector::{SinkProperties, SourceProperties};
-use weir_operator_api::sink::SinkCommitter;
-use weir_operator_api::{
+use weir_connector_api::connector::{SinkProperties, SourceProperties};
+use weir_connector_api::sink::SinkCommitter;
+use weir_connector_api::{
     BackgroundDelivery, BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PreparedOutput,
-    ReaderContext, Result, SinkContext, SinkCut, SinkFactory, SinkReport, SinkState, SinkWriter, SourceEvent,
-    SourceFactory, SourceReader, Split, SplitPosition,
+    ReaderContext, Result, Sink, SinkContext, SinkCut, SinkFactory, SinkReport, SinkState, SinkWriter,
+    Source, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
 };
+use weir_core::{Batch, CheckpointId, Settings, SplitIndex, SubtaskIndex, Value};
 
 /// The positions that a source was told are safe, by checkpoint.
 type Confirmations = Vec<(CheckpointId, Vec<SplitPosition>)>;
@@ -43,21 +43,27 @@ impl Default for Numbers {
     }
 }
 
-#[async_trait]
 impl SourceFactory for Numbers {
     fn kind(&self) -> &'static str {
         "numbers"
     }
 
-    fn describe(&self, _: &Settings<'_>) -> Option<SourceProperties> {
-        None
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl Source for Numbers {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties::new(Arc::new(Schema::empty()), true)
     }
 
-    async fn enumerate(&self, _: &OperatorUid, _: &BTreeMap<String, Value>, _: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {
         Ok(Vec::new())
     }
 
-    async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         if context.settings.contains_key("no_open") {
             return Err(OperatorError::external("numbers-unreachable", "cannot open the numbers"));
         }
@@ -227,17 +233,23 @@ impl Collect {
     }
 }
 
-#[async_trait]
 impl SinkFactory for Collect {
     fn kind(&self) -> &'static str {
         "collect"
     }
 
+    fn configure(&self, _settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl Sink for Collect {
     fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
         None
     }
 
-    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         if context.settings.contains_key("slow_open") {
             // The sender lives as long as the factory.
             let _ = self.opens.subscribe().wait_for(|opens| *opens).await;
@@ -250,12 +262,12 @@ impl SinkFactory for Collect {
         };
         let restored: i64 = context.restored.iter().map(rows_of).sum();
         let total = if context.subtask.0 == 0 { restored } else { 0 };
-        Ok(Box::new(Writer { sink: self.clone(), context, since_cut: Vec::new(), cuts: 0, total }))
+        Ok(Box::new(Writer { sink: *self, context, since_cut: Vec::new(), cuts: 0, total }))
     }
 
-    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+    async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         let is_waiting = context.settings.contains_key("publish_waits");
-        Ok(Box::new(Committer { sink: self.clone(), is_waiting }))
+        Ok(Box::new(Committer { sink: *self, is_waiting }))
     }
 }
 

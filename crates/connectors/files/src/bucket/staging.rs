@@ -22,9 +22,9 @@ use object_store::list::PaginatedListOptions;
 use object_store::multipart::PartId;
 use object_store::path::Path as Key;
 use object_store::{Error, GetRange};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::Clock;
 use weir_core::error::report;
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::clouds::ObjectMover;
 use xxhash_rust::xxh3::Xxh3;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use object_store::multipart::PartId;
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Bucket, FinishedUpload, PIECE_BYTES, PIECES_PLANNED, is_hidden};

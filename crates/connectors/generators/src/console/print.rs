@@ -10,17 +10,17 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSink, SinkKind};
+use weir_connector_api::connector::{CommitRules, SinkProperties};
+use weir_connector_api::places::Places;
+use weir_connector_api::promotion::{Outlook, PrimarySink, Step};
+use weir_connector_api::{
+    BadRecord, OperatorError, PreparedOutput, Result, Sink, SinkContext, SinkCut, SinkFactory, SinkWriter,
+    job_log,
+};
 use weir_connector_spec::Declared;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, JobId, Settings, SinkInput};
 use weir_formats::text::{TextColumn, TimeStyle, can_write, list_range, text_columns};
-use weir_operator_api::connector::SinkProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::{
-    BadRecord, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkWriter, job_log,
-};
 
 use crate::options::OF_PRINT;
 
@@ -62,20 +62,27 @@ impl PrintSettings {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PrintSink;
 
-weir_connector_kit::sink_factory!(PrintSink, PrintSettings);
-
-#[async_trait]
-impl ConfiguredSink for PrintSettings {
-    type Factory = PrintSink;
-
-    const KIND: SinkKind<Self> =
-        SinkKind { restarts_by_subtask: true, ..SinkKind::new("print", |_| Some(Places::default())) };
-
-    fn configure(_: &PrintSink, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self::read(settings))
+impl SinkFactory for PrintSink {
+    fn kind(&self) -> &'static str {
+        "print"
     }
 
-    fn describe(self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>> {
+        Some(Box::new(PrintSettings::read(settings)))
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+
+    fn commit_rules(&self) -> CommitRules {
+        CommitRules { restarts_by_subtask: true, ..CommitRules::default() }
+    }
+}
+
+#[async_trait]
+impl Sink for PrintSettings {
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         for field in input.fields().iter().filter(|field| !can_write(field.data_type())) {
             settings.problem(
                 "",
@@ -89,17 +96,17 @@ impl ConfiguredSink for PrintSettings {
         Some(SinkProperties { takes, ..SinkProperties::default() })
     }
 
-    async fn writer(self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+    async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let prefix = prefix(self.label.as_deref(), context.subtask.0, context.parallelism);
         Ok(Box::new(PrintWriter {
-            settings: self,
+            settings: *self,
             prefix,
             job: context.job,
             clock: Arc::clone(&context.clock),
         }))
     }
 
-    async fn retire(self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+    async fn retire(self: Box<Self>, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
         Ok(Outlook::local())
     }
 }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_core::Settings;
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{ReaderContext, Result, SourceReader, Split};
 
 use super::settings::DatagenSettings;
 use crate::numbered::{self, Made, RowMaker, begin_column};
@@ -19,19 +18,20 @@ use crate::rebuild::GeneratorReplay;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DatagenSource;
 
-weir_connector_kit::source_factory!(DatagenSource, DatagenSettings);
-
-#[async_trait]
-impl ConfiguredSource for DatagenSettings {
-    type Factory = DatagenSource;
-
-    const KIND: SourceKind<Self> = SourceKind::new("datagen", |_| Some(Places::default()));
-
-    fn configure(_: &DatagenSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SourceFactory for DatagenSource {
+    fn kind(&self) -> &'static str {
+        "datagen"
     }
 
-    fn replay(_: &DatagenSource) -> Option<&dyn Replay> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(DatagenSettings::read(settings)?))
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
         Some(&GeneratorReplay {
             rows_before: numbered::rows_before,
             is_bounded: |settings| {
@@ -39,18 +39,20 @@ impl ConfiguredSource for DatagenSettings {
             },
         })
     }
+}
 
-    fn describe(self) -> SourceProperties {
-        let is_bounded = self.numbering.rows.is_some();
-        SourceProperties { schema: self.schema, is_bounded, can_project: false, parallelism_max: None }
+#[async_trait]
+impl Source for DatagenSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties::new(Arc::clone(&self.schema), self.numbering.rows.is_some())
     }
 
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         Ok(self.numbering.splits(parallelism))
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(self.numbering.clone().reader(Box::new(self), context)?))
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(self.numbering.clone().reader(self, context)?))
     }
 }
 

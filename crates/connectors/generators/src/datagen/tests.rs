@@ -1,7 +1,7 @@
 //! The rows of `datagen` follow its settings, and depend neither on parallelism nor on restores.
 
 use weir_core::{Settings, Value};
-use weir_operator_api::SourceFactory;
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, check};
 
 use super::DatagenSource;
@@ -31,7 +31,7 @@ async fn rows_are_the_same_at_any_parallelism_and_over_restores() {
     });
     let mut found = Vec::new();
     for parallelism in [1, 3] {
-        let splits = DatagenSource.enumerate(&"rows".into(), &settings, parallelism).await.expect("splits");
+        let splits = DatagenSource.configured(&settings).enumerate(parallelism).await.expect("splits");
         let output = check(&DatagenSource, &settings, splits, None, &attempts).await;
         let mut rows: Vec<String> = output.rows.into_values().flatten().collect();
         rows.sort();

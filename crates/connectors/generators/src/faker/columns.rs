@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::{DataType, Fields, SchemaRef};
+use weir_connector_api::{BadRecord, Result};
 use weir_core::key_hash::mix;
 use weir_core::random::{Random, SplitMix64};
 use weir_core::{Settings, data_type};
@@ -12,7 +13,6 @@ use weir_formats::column::ColumnBuilder;
 use weir_formats::convert::{Conversion, read_time};
 use weir_formats::schema::read_schema;
 use weir_formats::text::{read_date, read_timestamp};
-use weir_operator_api::{BadRecord, Result};
 
 use super::providers::Dice;
 use super::template::Template;

@@ -6,14 +6,13 @@ use arrow_array::{BooleanArray, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::filter::filter_record_batch;
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, SourceKind, checked};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir_connector_api::places::Places;
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{ReaderContext, Result, Source, SourceFactory, SourceReader, Split, checked};
 use weir_core::{Clock, Settings};
 use weir_formats::text::{TextColumn, TimeStyle};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
-use weir_operator_api::places::Places;
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{ReaderContext, Result, SourceReader, Split};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::columns::Columns;
@@ -34,36 +33,39 @@ struct FakerSettings {
     columns: Columns,
 }
 
-weir_connector_kit::source_factory!(FakerSource, FakerSettings);
-
-#[async_trait]
-impl ConfiguredSource for FakerSettings {
-    type Factory = FakerSource;
-
-    const KIND: SourceKind<Self> = SourceKind::new(FAKER.name, |_| Some(Places::default()));
-
-    fn configure(_: &FakerSource, settings: &Settings<'_>) -> Option<Self> {
-        Some(Self { numbering: Numbering::read(&FAKER, settings), columns: Columns::read(settings, &[])? })
+impl SourceFactory for FakerSource {
+    fn kind(&self) -> &'static str {
+        FAKER.name
     }
 
-    fn replay(_: &FakerSource) -> Option<&dyn Replay> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        let numbering = Numbering::read(&FAKER, settings);
+        Some(Box::new(FakerSettings { numbering, columns: Columns::read(settings, &[])? }))
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
         Some(&GeneratorReplay {
             rows_before: numbered::rows_before,
             is_bounded: |settings| Numbering::read(&FAKER, settings).rows.is_some(),
         })
     }
+}
 
-    fn describe(self) -> SourceProperties {
-        let is_bounded = self.numbering.rows.is_some();
-        let schema = self.columns.schema;
-        SourceProperties { schema, is_bounded, can_project: false, parallelism_max: None }
+#[async_trait]
+impl Source for FakerSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties::new(Arc::clone(&self.columns.schema), self.numbering.rows.is_some())
     }
 
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         Ok(self.numbering.splits(parallelism))
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(self.numbering.reader(Box::new(self.columns), context)?))
     }
 }

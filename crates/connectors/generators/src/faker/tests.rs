@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use expect_test::expect;
+use weir_connector_api::lookup::{LookupContext, LookupFactory};
 use weir_core::random::SplitMix64;
 use weir_core::{Settings, SubtaskIndex, Value};
-use weir_operator_api::SourceFactory;
-use weir_operator_api::lookup::{LookupContext, LookupFactory};
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, lines};
-use weir_testkit::{FakeClock, read_rows, schema};
+use weir_testkit::{FakeClock, TestSource, read_rows, schema};
 
 use super::providers::{Dice, PROVIDERS};
 use super::template::{Template, names};
@@ -37,7 +36,7 @@ async fn read(mut settings: SettingsMap, rows: i64, parallelism: u32) -> SourceO
     let attempts = [(2, 7, 3), (1, 1, 5)];
     let attempts =
         attempts.map(|(parallelism, batch_rows, events)| ReadAttempt { parallelism, batch_rows, events });
-    let splits = FakerSource.enumerate(&"rows".into(), &settings, parallelism).await.expect("splits");
+    let splits = FakerSource.configured(&settings).enumerate(parallelism).await.expect("splits");
     check(&FakerSource, &settings, splits, None, &attempts).await
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use arrow_array::builder::StringBuilder;
 use arrow_array::{ArrayRef, Float64Array, Int64Array, RecordBatch, TimestampMicrosecondArray};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use weir_connector_api::BadRecord;
 use weir_core::batch::event_time_type;
-use weir_operator_api::BadRecord;
 
 use super::places::REGIONS;
 use super::truck::TruckStatus;

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, Rehearsal, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::rehearsal::{Reading, RehearsalInput, RehearsalRequest, changed};
+use weir_connector_api::{OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_connector_kit::local_path;
 use weir_core::settings::nearest;
 use weir_core::{Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split};
 
 use super::columns::{FleetColumn, schema_of};
 use super::places::REGIONS;
@@ -235,24 +234,27 @@ fn read_speedup(settings: &Settings<'_>, trucks: i64, interval_ms: i64) -> Optio
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FleetSource;
 
-weir_connector_kit::source_factory!(FleetSource, FleetSettings);
+impl SourceFactory for FleetSource {
+    fn kind(&self) -> &'static str {
+        "fleet"
+    }
+
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(FleetSettings::read(settings)?))
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+}
 
 #[async_trait]
-impl ConfiguredSource for FleetSettings {
-    type Factory = FleetSource;
-
-    const KIND: SourceKind<Self> = SourceKind::new("fleet", |_| Some(Places::default()));
-
-    fn configure(_: &FleetSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl Source for FleetSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties { can_project: true, ..SourceProperties::new(schema_of(&FleetColumn::ALL), true) }
     }
 
-    fn describe(self) -> SourceProperties {
-        let schema = schema_of(&FleetColumn::ALL);
-        SourceProperties { schema, is_bounded: true, can_project: true, parallelism_max: None }
-    }
-
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         let split = |index: u32| Split {
             index: SplitIndex(index),
             position: None,
@@ -264,14 +266,14 @@ impl ConfiguredSource for FleetSettings {
         Ok((0..parallelism).map(split).collect())
     }
 
-    async fn rehearsal_input(self, rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
-        rehearsal.input(changed(rehearsal.given, &["truth_path", "truth_directory"], []), Reading::Open).await
+    async fn rehearsal_input(self: Box<Self>, request: RehearsalRequest<'_>) -> Result<RehearsalInput> {
+        request.input(changed(request.given, &["truth_path", "truth_directory"], []), Reading::Open).await
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         // A restored split generates the reports of some minutes again, which may take a while.
         let opening =
-            tokio::task::spawn_blocking(move || FleetReader::new(Arc::new(Fleet::new(self)), context));
+            tokio::task::spawn_blocking(move || FleetReader::new(Arc::new(Fleet::new(*self)), context));
         let reader = opening
             .await
             .map_err(|error| OperatorError::internal("opening a fleet panicked").because(error))?;

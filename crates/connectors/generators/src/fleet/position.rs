@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_api::{OperatorError, Result, Split};
 use weir_core::Value;
-use weir_operator_api::{OperatorError, Result, Split};
 
 use super::columns::Report;
 

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
-use weir_connector_kit::pace::Pacer;
-use weir_core::{Batch, Clock, SplitIndex};
-use weir_operator_api::{
+use weir_connector_api::{
     BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
 };
+use weir_connector_kit::pace::Pacer;
+use weir_core::{Batch, Clock, SplitIndex};
 
 use super::columns::{FleetColumn, Report, ReportColumns};
 use super::factory::read_split;

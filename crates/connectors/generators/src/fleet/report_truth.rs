@@ -37,7 +37,7 @@ type LinesOfTruck = fn(&Reports) -> Vec<String>;
 ///
 /// **Errors**: those of the file system.
 pub(super) fn write(fleet: &Arc<Fleet>, directory: &Path, stop: &AtomicBool) -> io::Result<()> {
-    weir_operator_api::job_files::check_path(&directory.to_string_lossy()).map_err(io::Error::other)?;
+    weir_connector_api::job_files::check_path(&directory.to_string_lossy()).map_err(io::Error::other)?;
     weir_durable::create_directory(directory)?;
     let trucks = || {
         let numbers = (0..fleet.settings.trucks).take_while(|_| !stop.load(Relaxed));

@@ -2,8 +2,9 @@
 //! reports.
 
 use proptest::prelude::*;
+use weir_connector_api::Split;
 use weir_core::{SplitIndex, Value};
-use weir_operator_api::{SourceFactory, Split};
+use weir_testkit::TestSource;
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SourceOutput, check, context, read, resume};
 
 use super::FleetSource;
@@ -13,7 +14,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 }
 
 async fn splits(settings: &SettingsMap, parallelism: u32) -> Vec<Split> {
-    FleetSource.enumerate(&"source".into(), settings, parallelism).await.expect("splits need nothing outside")
+    FleetSource.configured(settings).enumerate(parallelism).await.expect("splits need nothing outside")
 }
 
 fn settings(pairs: &[(&str, Value)]) -> SettingsMap {

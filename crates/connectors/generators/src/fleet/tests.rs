@@ -9,11 +9,9 @@ use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use expect_test::expect;
+use weir_connector_api::{BadRecord, Gauges, MemoryBudget, ReaderContext, SourceEvent, SourceReader, Split};
 use weir_core::{Settings, SubtaskIndex, Value};
-use weir_operator_api::{
-    BadRecord, Gauges, MemoryBudget, ReaderContext, SourceEvent, SourceFactory, SourceReader, Split,
-};
-use weir_testkit::FakeClock;
+use weir_testkit::{FakeClock, TestSource};
 
 use super::FleetSource;
 use super::plan::{Fleet, FleetSettings};
@@ -68,11 +66,12 @@ fn context(
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(clock.clone()),
         gauges: Gauges::default(),
+        log_seat: None,
     }
 }
 
 async fn splits(settings: &SettingsMap, parallelism: u32) -> Vec<Split> {
-    FleetSource.enumerate(&"fleet".into(), settings, parallelism).await.expect("splits need nothing outside")
+    FleetSource.configured(settings).enumerate(parallelism).await.expect("splits need nothing outside")
 }
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use expect_test::expect;
 use weir_core::{Settings, Value};
-use weir_operator_api::SourceFactory;
+use weir_testkit::TestSource;
 
 use super::columns::Report;
 use super::plan::{DAY_MS, MINUTE_MS};

@@ -129,7 +129,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 pub(super) fn write(fleet: &Fleet, path: &Path, stop: &AtomicBool) -> io::Result<()> {
     // The check of settings lets addresses in S3 pass, which are paths of this machine here.
     for path in [path, &silent_path(path)] {
-        weir_operator_api::job_files::check_path(&path.to_string_lossy()).map_err(io::Error::other)?;
+        weir_connector_api::job_files::check_path(&path.to_string_lossy()).map_err(io::Error::other)?;
     }
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         weir_durable::create_directory(parent)?;

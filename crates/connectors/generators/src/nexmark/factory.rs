@@ -1,13 +1,12 @@
 //! Settings and splits of the source `nexmark`. The registry contains the factory.
 
 use async_trait::async_trait;
-use weir_connector_kit::configured::{ConfiguredSource, SourceKind};
+use weir_connector_api::connector::SourceProperties;
+use weir_connector_api::places::Places;
+use weir_connector_api::replay::Replay;
+use weir_connector_api::{OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_connector_kit::served_splits::ServedSplits;
 use weir_core::{Settings, SplitIndex, Value};
-use weir_operator_api::connector::SourceProperties;
-use weir_operator_api::places::Places;
-use weir_operator_api::replay::Replay;
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceReader, Split};
 
 use super::reader::NexmarkReader;
 use super::rules::BLOCK_EVENTS;
@@ -81,28 +80,31 @@ impl NexmarkSettings {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NexmarkSource;
 
-weir_connector_kit::source_factory!(NexmarkSource, NexmarkSettings);
-
-#[async_trait]
-impl ConfiguredSource for NexmarkSettings {
-    type Factory = NexmarkSource;
-
-    const KIND: SourceKind<Self> = SourceKind::new("nexmark", |_| Some(Places::default()));
-
-    fn configure(_: &NexmarkSource, settings: &Settings<'_>) -> Option<Self> {
-        Self::read(settings)
+impl SourceFactory for NexmarkSource {
+    fn kind(&self) -> &'static str {
+        "nexmark"
     }
 
-    fn replay(_: &NexmarkSource) -> Option<&dyn Replay> {
+    fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Source>> {
+        Some(Box::new(NexmarkSettings::read(settings)?))
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+
+    fn replay(&self) -> Option<&dyn Replay> {
         Some(&GeneratorReplay { rows_before, is_bounded: |_| true })
     }
+}
 
-    fn describe(self) -> SourceProperties {
-        let schema = self.table.schema();
-        SourceProperties { schema, is_bounded: true, can_project: true, parallelism_max: None }
+#[async_trait]
+impl Source for NexmarkSettings {
+    fn describe(&self) -> SourceProperties {
+        SourceProperties { can_project: true, ..SourceProperties::new(self.table.schema(), true) }
     }
 
-    async fn enumerate(self, parallelism: u32) -> Result<Vec<Split>> {
+    async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {
         let split = |index: u32| Split {
             index: SplitIndex(index),
             position: None,
@@ -118,8 +120,8 @@ impl ConfiguredSource for NexmarkSettings {
             .unwrap_or_else(|| (0..parallelism).map(split).collect()))
     }
 
-    async fn reader(self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(NexmarkReader::new(self, context)?))
+    async fn reader(self: Box<Self>, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(NexmarkReader::new(*self, context)?))
     }
 }
 
@@ -161,8 +163,7 @@ pub(super) fn read_split(split: &Split) -> Result<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-
-    use weir_operator_api::SourceFactory;
+    use weir_testkit::TestSource;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use async_trait::async_trait;
+use weir_connector_api::{OperatorError, ReaderContext, Result, SourceEvent, SourceReader, SplitPosition};
 use weir_connector_kit::pace::Pacer;
 use weir_core::{Batch, Clock, SplitIndex, Value};
-use weir_operator_api::{OperatorError, ReaderContext, Result, SourceEvent, SourceReader, SplitPosition};
 
 use super::factory::{NexmarkSettings, read_position, read_split, rows_before};
 use super::generate::{BlockRange, Generator};

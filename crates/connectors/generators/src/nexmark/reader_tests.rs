@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
+use weir_connector_api::{Gauges, MemoryBudget, Split};
 use weir_core::{SubtaskIndex, Value};
-use weir_operator_api::{Gauges, MemoryBudget, SourceFactory, Split};
-use weir_testkit::FakeClock;
+use weir_testkit::{FakeClock, TestSource};
 
 use super::*;
 use crate::nexmark::NexmarkSource;
@@ -38,14 +38,12 @@ fn context(
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(clock.clone()),
         gauges: Gauges::default(),
+        log_seat: None,
     }
 }
 
 async fn splits(settings: &BTreeMap<String, Value>, parallelism: u32) -> Vec<Split> {
-    NexmarkSource
-        .enumerate(&"source".into(), settings, parallelism)
-        .await
-        .expect("splits need nothing outside")
+    NexmarkSource.configured(settings).enumerate(parallelism).await.expect("splits need nothing outside")
 }
 
 /// All values of the first column, and the rows of each batch.

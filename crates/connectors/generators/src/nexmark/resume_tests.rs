@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use weir_connector_api::{ReaderContext, SourceEvent, SourceReader, Split};
 use weir_core::Value;
-use weir_operator_api::{ReaderContext, SourceEvent, SourceFactory, SourceReader, Split};
-use weir_testkit::FakeClock;
 use weir_testkit::source_contract::{ReadAttempt, SettingsMap, check, context, resume};
+use weir_testkit::{FakeClock, TestSource};
 
 use crate::nexmark::NexmarkSource;
 
@@ -17,10 +17,7 @@ fn settings(table: &str, events: i64, pace: i64) -> SettingsMap {
 }
 
 async fn splits(settings: &SettingsMap, parallelism: u32) -> Vec<Split> {
-    NexmarkSource
-        .enumerate(&"source".into(), settings, parallelism)
-        .await
-        .expect("splits need nothing outside")
+    NexmarkSource.configured(settings).enumerate(parallelism).await.expect("splits need nothing outside")
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {

@@ -22,7 +22,7 @@ use kafka_protocol::messages::{
     MetadataRequest, OffsetFetchRequest, ProducerId, TopicName, TransactionalId, TxnOffsetCommitRequest,
 };
 use parking_lot::Mutex;
-use weir_operator_api::SystemClock;
+use weir_connector_api::SystemClock;
 
 use super::access::Access;
 use super::broker::{Address, Broker, Request};

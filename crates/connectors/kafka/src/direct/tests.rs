@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
-use weir_connector_kit::configured::checked;
+use weir_connector_api::{MemoryBudget, SystemClock, checked};
 use weir_core::Value;
-use weir_operator_api::{MemoryBudget, SystemClock};
 use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::{WAIT, send};
 use weir_testkit::source_contract::SettingsMap;

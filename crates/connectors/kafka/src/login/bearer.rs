@@ -8,11 +8,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reqwest::header::ACCEPT;
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::{hosts, private};
 use weir_connector_kit::retry::StatusClass;
 use weir_core::address::Reach;
 use weir_http::{Builder, GuardedClient, Proxies};
-use weir_operator_api::{OperatorError, Result};
 
 use super::Token;
 use crate::client::{REFUSED, TIMEOUT, UNREACHABLE, with_secrets};

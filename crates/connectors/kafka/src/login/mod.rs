@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reqwest::Url;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use self::bearer::OidcClient;
 use self::msk::{AwsKeys, MskLogin};

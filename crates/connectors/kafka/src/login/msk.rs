@@ -8,9 +8,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chrono::DateTime;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
+use weir_connector_api::{OperatorError, Result};
 use weir_core::error::report;
 use weir_core::hex;
-use weir_operator_api::{OperatorError, Result};
 use weir_s3::{RequestLimits, S3Environment, S3Options};
 
 use super::Token;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weir_connector_api::{OperatorError, Result, SystemClock};
 use weir_core::Clock;
-use weir_operator_api::{OperatorError, Result, SystemClock};
 
 use super::{Login, Token};
 use crate::client::{REFUSED, UNREACHABLE};

@@ -11,7 +11,7 @@ use rdkafka::bindings::{self as native, rd_kafka_vtype_t as Field};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::TopicPartitionList;
-use weir_operator_api::Result;
+use weir_connector_api::Result;
 
 use super::{millis, text};
 use crate::records::{self, OutputRecord};

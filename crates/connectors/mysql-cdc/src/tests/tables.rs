@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::time::timeout;
+use weir_connector_api::shared_log::LogSeat;
 use weir_core::{CheckpointId, Value, metric};
-use weir_operator_api::shared_log::LogSeat;
 use weir_testkit::MariaDbServer;
 
 use super::{AS_INSTALLED, DEADLINE, Job, ONE_ROW, PLAIN, assert_stops, server, settings};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::StreamExt;
-use weir_connector_kit::configured::checked;
-use weir_operator_api::Result;
+use weir_connector_api::{Result, checked};
 
 use super::{AS_INSTALLED, Job, ONE_ROW, PLAIN, assert_stops, log_end, server, settings};
 use crate::gtid::{GtidSet, Naming};

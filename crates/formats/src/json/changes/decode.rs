@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use regex::bytes::Regex;
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_api::{OperatorError, Result};
 
 use super::connect::{KnownSchemas, Meaning};
 use super::envelope::{RowCells, each_field, fields, items, not_null, text};

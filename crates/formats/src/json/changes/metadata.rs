@@ -2,8 +2,8 @@
 
 use arrow_array::ArrayRef;
 use arrow_schema::DataType;
+use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type;
-use weir_operator_api::{OperatorError, Result};
 
 use super::Envelope;
 use super::envelope::fields;

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use weir_connector_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, Step};
+use weir_connector_api::{Committable, CommittedCut, PinnedOutput, Result, SinkCut};
 use weir_core::{CheckpointId, JobId};
-use weir_operator_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, Step};
-use weir_operator_api::{Committable, CommittedCut, PinnedOutput, Result, SinkCut};
 
 use super::{Job, SinkCheck, read_changes};
+use crate::TestSink;
 use crate::rules::{assert_rows, assert_stops};
 
 const RETIRED: &str = "a standby site was promoted";
@@ -142,6 +143,10 @@ impl Job<'_> {
     }
 
     async fn retire(&self, primary: &PrimarySink, step: Step) -> Outlook {
-        self.factory.retire(primary, step).await.expect("the target answers")
+        self.factory
+            .configured(&primary.context.settings)
+            .retire(primary, step)
+            .await
+            .expect("the target answers")
     }
 }

@@ -96,18 +96,10 @@ pub fn split_message(message: &str) -> (&str, Option<&str>) {
     message.split_once(REFUSED_MARK).map_or((message, None), |(reason, row)| (reason, Some(row)))
 }
 
-/// Columns that dead letters did not have at first.
-const ADDED: [&str; 4] = ["event_time", "failed_at", "job", "job_id"];
-
 /// Whether rows of this schema are dead letters.
 pub fn are_letters(schema: &Schema) -> bool {
     static LETTERS: LazyLock<SchemaRef> = LazyLock::new(dead_letter_schema);
     schema.fields() == LETTERS.fields()
-}
-
-/// Whether dead letters that an older version stored may lack this column. It is null then.
-pub fn is_added(schema: &Schema, column: &str) -> bool {
-    ADDED.contains(&column) && are_letters(schema)
 }
 
 /// Letters that a sink has refused, probably because they are too long, with only the beginning of their

@@ -1,27 +1,19 @@
 //! The process functions of a binary, by name and version. Users write them against `weir::process`, which
 //! implements this contract.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weir_core::{Settings, Value};
 
-use crate::{Operator, OperatorContext, Result};
-
-/// Creates the operators of one version of a process function.
-pub trait ProcessFactory: Send + Sync {
+/// One version of a process function. The operator `process` knows its type, and runs it.
+pub trait ProcessFactory: Any + Send + Sync {
     /// What the function reads, keeps and emits with this configuration, as the setting `declared` of its
     /// operator. Records wrong values in `config`.
     ///
     /// **Errors**: why the function refuses to open, as a sentence.
     fn declare(&self, config: &Settings<'_>) -> Result<Value, String>;
-
-    /// Makes the operator of one subtask from its planned settings.
-    fn create(
-        &self,
-        settings: &BTreeMap<String, Value>,
-        context: &OperatorContext,
-    ) -> Result<Box<dyn Operator>>;
 }
 
 /// The process functions that a binary has.

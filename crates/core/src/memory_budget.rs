@@ -15,7 +15,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weir_core::JobId;
+
+use crate::JobId;
 
 /// Less than this is not worth writing to disk.
 const SPILL_BYTES_MIN: usize = 1 << 20;
@@ -125,7 +126,7 @@ impl MemoryBudget {
     }
 
     /// Whether the job has to give way when memory is short.
-    pub(crate) fn is_borrower(&self) -> bool {
+    pub fn is_borrower(&self) -> bool {
         let own = self.job.bytes();
         let count_above = |bytes| self.count_others_above(bytes, MemoryUsage::bytes);
         count_above(own) == 0 || own > self.limit / (1 + count_above(SPILL_BYTES_MIN))
@@ -161,7 +162,7 @@ impl MemoryBudget {
     }
 
     /// How many tasks of the job hold state, and at least one.
-    pub(crate) fn job_task_count(&self) -> usize {
+    pub fn job_task_count(&self) -> usize {
         self.job.holders.load(Relaxed).max(1)
     }
 
@@ -188,7 +189,7 @@ impl MemoryBudget {
     }
 
     /// What is held without reservations: they may be empty, and no pause frees them.
-    pub(crate) fn filled(&self) -> usize {
+    pub fn filled(&self) -> usize {
         self.worker.total.used.load(Relaxed) + self.on_its_way_out()
     }
 
@@ -270,7 +271,7 @@ pub struct CopiedBytes {
 
 impl CopiedBytes {
     /// The same, whose copies also count in the account of a job.
-    pub(crate) fn charged_to(&self, budget: &MemoryBudget) -> CopiedBytes {
+    pub fn charged_to(&self, budget: &MemoryBudget) -> CopiedBytes {
         CopiedBytes { total: Arc::clone(&self.total), of_job: Arc::clone(&budget.job.copied) }
     }
 
@@ -291,7 +292,14 @@ impl CopiedBytes {
 #[derive(Debug)]
 pub struct CopiedShare {
     counted: CopiedBytes,
-    pub(crate) bytes: usize,
+    bytes: usize,
+}
+
+impl CopiedShare {
+    /// **Units**: bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
 }
 
 impl Drop for CopiedShare {
@@ -573,17 +581,6 @@ mod tests {
         let [ended, running] = emitters;
         drop(ended);
         assert_eq!((neighbour.is_job_to_blame(), running.job_result_bytes()), (true, 20 << 20));
-    }
-
-    #[test]
-    fn copies_for_a_slow_checkpoint_pause_their_own_job() {
-        let stores = crate::StateStores::in_memory();
-        let budget = MemoryBudget::with_copies(100 << 20, stores.copied_bytes());
-        let [slow, neighbour] = [1, 2].map(|job| budget.of_job(JobId(job)));
-        let mut task = neighbour.share();
-        task.set(45 << 20);
-        let _copy = stores.with_budget(Arc::clone(&slow)).copied_bytes().add(70 << 20);
-        assert!(slow.pause().is_some() && neighbour.pause().is_none());
     }
 
     proptest! {

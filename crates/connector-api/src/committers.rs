@@ -40,7 +40,7 @@ impl Committers {
     ) -> Result<()> {
         let mut committer = match self.take(&context) {
             Some(committer) => committer,
-            None => factory.committer(context.clone()).await?,
+            None => factory.configure_checked(&context.settings)?.committer(context.clone()).await?,
         };
         match output {
             Some((cut, committables)) => committer.publish(cut, committables).await?,

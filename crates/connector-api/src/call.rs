@@ -117,7 +117,7 @@ pub trait CalleeFactory: Send + Sync {
         false
     }
 
-    /// Looks at the outside before the job is accepted, as [`crate::SinkFactory::preflight`] does. It runs
+    /// Looks at the outside before the job is accepted, as [`crate::Sink::preflight`] does. It runs
     /// in the coordinator, and must not run users' code.
     async fn preflight(&self, _settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {
         Ok(Vec::new())

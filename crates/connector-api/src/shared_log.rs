@@ -1,5 +1,6 @@
-//! What the sources of a job have in common when they [read one log](crate::SourceFactory::shared_log): the
-//! hub that reads it, and the **cuts** at which they take their barriers.
+//! What the sources of a job have in common when they name one
+//! [log](crate::connector::SourceProperties::shared_log): the hub that reads it, and the **cuts** at which
+//! they take their barriers.
 //!
 //! A task that is to send a barrier [asks for a cut](LogSeat::ask_for_cut), and reads on. The hub puts it
 //! behind the same end of a transaction for all readers. Each [waits there](LogSeat::wait_at) until its task
@@ -12,20 +13,21 @@ use tokio::sync::watch;
 use weir_core::CheckpointId;
 
 /// The place of one source among those that read a log. Its task and its reader each have a clone.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct LogSeat {
     log: Arc<SharedLog>,
     index: usize,
     state: watch::Sender<SeatState>,
 }
 
+#[derive(Debug)]
 struct SharedLog {
     seat_count: usize,
     newest_cut: watch::Sender<CheckpointId>,
     hub: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct SeatState {
     is_following: bool,
     reached: CheckpointId,

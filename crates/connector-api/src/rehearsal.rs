@@ -9,7 +9,35 @@ use async_trait::async_trait;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Value, data_type};
 
-use crate::{Result, Split};
+use crate::{Result, SettingsMap, SourceFactory, Split};
+
+/// The request for the input of a source, which it may read with other settings.
+#[derive(Clone, Copy)]
+pub struct RehearsalRequest<'a> {
+    /// The factory of the source.
+    pub factory: &'a dyn SourceFactory,
+    /// The settings of the real job.
+    pub given: &'a SettingsMap,
+    /// How many subtasks read.
+    pub parallelism: u32,
+}
+
+impl RehearsalRequest<'_> {
+    /// Asks the source.
+    ///
+    /// **Errors**: those of [`Source::rehearsal_input`](crate::Source::rehearsal_input).
+    pub async fn ask(self) -> Result<RehearsalInput> {
+        self.factory.configure_checked(self.given)?.rehearsal_input(self).await
+    }
+
+    /// The input that the source has with these settings.
+    ///
+    /// **Errors**: those of [`Source::enumerate`](crate::Source::enumerate).
+    pub async fn input(&self, settings: SettingsMap, reading: Reading) -> Result<RehearsalInput> {
+        let splits = self.factory.configure_checked(&settings)?.enumerate(self.parallelism).await?;
+        Ok(RehearsalInput { settings, splits, reading, note: None })
+    }
+}
 
 /// The present input of a source. Reading it must not move, claim or write anything.
 #[derive(Clone, Debug)]

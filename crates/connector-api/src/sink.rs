@@ -19,11 +19,10 @@ use weir_core::{
     Batch, CheckpointId, Clock, EventTime, FencingToken, JobId, KeyGroupRange, OperatorUid, SubtaskIndex,
     Value,
 };
-use weir_state::{MemoryBudget, StateTable};
 
 use crate::bad_record::BadRecord;
 use crate::commit::CommittedCut;
-use crate::{Gauges, Result};
+use crate::{Gauges, MemoryBudget, Result, StateTable};
 
 /// The state in which a sink keeps requests that it has yet to deliver. No rollback drops it unasked.
 pub const REQUESTS_TABLE: &str = "requests";
@@ -60,7 +59,7 @@ pub struct SinkContext {
     /// under older tokens then, and `restored` is the state of this subtask alone.
     pub restarted_within: Option<FencingToken>,
     /// The state that the subtasks of this sink saved at the restored checkpoint. Each subtask gets all of
-    /// it, or [its shares](crate::SinkFactory::divide_state). Empty when the job starts without a checkpoint.
+    /// it, or [its shares](crate::Sink::divide_state). Empty when the job starts without a checkpoint.
     pub restored: Vec<SinkState>,
     /// Takes output that is published from the checkpoint.
     pub log: Arc<dyn WriteAheadLog>,
@@ -324,7 +323,7 @@ pub trait SinkCommitter: Send {
 
     /// The job ends, and no cut will be published again: removes the hidden output of all its attempts, also
     /// output that has no committable, and what the sink has noted in case a cut is repeated. Only called
-    /// for sinks with [`crate::SinkFactory::has_hidden_output`].
+    /// for sinks with [hidden output](crate::connector::CommitRules::has_hidden_output).
     async fn sweep(&mut self, _leftovers: SinkLeftovers) -> Result<()> {
         Ok(())
     }

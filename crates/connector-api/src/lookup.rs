@@ -5,14 +5,20 @@
 //! operator, so that they are the same for every system.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take_record_batch;
 use async_trait::async_trait;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+use weir_core::key_hash::one_pattern_per_number;
 use weir_core::{Clock, OperatorUid, Settings, SubtaskIndex, Value};
-use weir_state::KeyIds;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::places::Places;
 use crate::{BadRecord, Result};
@@ -73,7 +79,7 @@ pub trait LookupFactory: Send + Sync {
         false
     }
 
-    /// Looks at the outside system before the job is accepted, as [`crate::SinkFactory::preflight`] does.
+    /// Looks at the outside system before the job is accepted, as [`crate::Sink::preflight`] does.
     async fn preflight(&self, _settings: &BTreeMap<String, Value>, _key: &[String]) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
@@ -121,55 +127,83 @@ pub trait LookupTable: Send + Sync {
 /// All rows of a table in memory, by key: for tables that cannot be asked for single keys.
 pub struct IndexedRows {
     rows: RecordBatch,
-    keys: KeyIds,
-    /// `order[starts[id]..starts[id + 1]]` are the rows of a key.
-    starts: Vec<u32>,
-    order: Vec<u32>,
+    converter: RowConverter,
+    /// The key of each row.
+    keys: Rows,
+    /// The first row of each key.
+    first_rows: HashTable<u32>,
+    /// For each row, the next one of its key.
+    next_rows: Vec<Option<NonZeroU32>>,
 }
 
 impl IndexedRows {
     /// Indexes rows by some of their columns. The rows of a key keep their order.
     pub fn new(rows: RecordBatch, key: &[String]) -> Result<IndexedRows> {
-        let mut keys = KeyIds::new(key, rows.schema_ref())?;
-        let ids = keys.intern(&rows)?.to_vec();
-        let mut order: Vec<u32> = (0..rows.num_rows() as u32).collect();
-        order.sort_by_key(|row| ids[*row as usize]);
-        let mut starts = vec![0; keys.id_bound() + 1];
-        ids.iter().for_each(|id| starts[*id as usize + 1] += 1);
-        (1..starts.len()).for_each(|id| starts[id] += starts[id - 1]);
-        Ok(IndexedRows { rows, keys, starts, order })
+        let positions = key.iter().map(|name| rows.schema_ref().index_of(name));
+        let key_columns = rows.project(&positions.collect::<Result<Vec<_>, _>>()?)?;
+        let fields = key_columns.columns().iter().map(|column| SortField::new(column.data_type().clone()));
+        let converter = RowConverter::new(fields.collect())?;
+        let keys = encode(&converter, &key_columns)?;
+        let mut first_rows = HashTable::new();
+        let mut next_rows = vec![None; rows.num_rows()];
+        let key_of = |row: &u32| keys.row(*row as usize).data();
+        for row in (0..rows.num_rows() as u32).rev() {
+            let key = key_of(&row);
+            match first_rows.entry(xxh3_64(key), |first| key_of(first) == key, |first| xxh3_64(key_of(first)))
+            {
+                Entry::Occupied(mut first) => {
+                    next_rows[row as usize] = NonZeroU32::new(std::mem::replace(first.get_mut(), row));
+                }
+                Entry::Vacant(place) => _ = place.insert(row),
+            }
+        }
+        Ok(IndexedRows { rows, converter, keys, first_rows, next_rows })
     }
 
     /// As [`LookupTable::find`].
-    pub fn find(&mut self, keys: &RecordBatch) -> Result<FoundRows> {
-        let columns: &[ArrayRef] = keys.columns();
-        let ids = self.keys.intern_keys(columns, keys.num_rows())?.to_vec();
-        let (mut rows, mut counts, mut unknown) = (Vec::new(), Vec::with_capacity(ids.len()), Vec::new());
-        for id in ids {
-            let own = match self.starts.get(id as usize..id as usize + 2) {
-                Some(&[start, end]) => &self.order[start as usize..end as usize],
-                _ => {
-                    unknown.push(id);
-                    &[]
-                }
-            };
-            rows.extend_from_slice(own);
-            counts.push(own.len() as u32);
+    pub fn find(&self, keys: &RecordBatch) -> Result<FoundRows> {
+        let mut found = Vec::new();
+        let mut counts = Vec::with_capacity(keys.num_rows());
+        for key in &encode(&self.converter, keys)? {
+            let first = self.first_rows.find(xxh3_64(key.data()), |row| self.keys.row(*row as usize) == key);
+            let before = found.len();
+            found.extend(successors(first.copied(), |row| self.next_rows[*row as usize].map(u32::from)));
+            counts.push((found.len() - before) as u32);
         }
-        // Keys are found by adding them. Those that the table does not have must not pile up.
-        unknown.sort_unstable();
-        unknown.dedup();
-        unknown.into_iter().for_each(|id| self.keys.remove(id));
-        Ok(FoundRows {
-            rows: take_record_batch(&self.rows, &UInt32Array::from(rows))?,
-            counts,
-            bad: Vec::new(),
-        })
+        let rows = take_record_batch(&self.rows, &UInt32Array::from(found))?;
+        Ok(FoundRows { rows, counts, bad: Vec::new() })
     }
 
     /// Bytes of memory held.
     pub fn size_bytes(&self) -> usize {
-        let index = (self.starts.len() + self.order.len()) * size_of::<u32>();
-        self.rows.get_array_memory_size() + self.keys.size_bytes() + index
+        let index = self.first_rows.allocation_size() + size_of_val(self.next_rows.as_slice());
+        self.rows.get_array_memory_size() + self.keys.size() + index
+    }
+}
+
+/// Keys as bytes that are equal when the keys are.
+fn encode(converter: &RowConverter, keys: &RecordBatch) -> Result<Rows> {
+    let columns: Vec<ArrayRef> = keys.columns().iter().map(one_pattern_per_number).collect();
+    Ok(converter.convert_columns(&columns)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow_array::cast::AsArray;
+    use arrow_array::types::Int32Type;
+    use arrow_array::{Float64Array, Int32Array};
+
+    use super::*;
+
+    #[test]
+    fn equal_numbers_find_the_rows_of_their_key_in_order() {
+        let keys = |keys: &[f64]| ("key", Arc::new(Float64Array::from(keys.to_vec())) as ArrayRef);
+        let values = ("value", Arc::new(Int32Array::from_iter_values(0..5)) as ArrayRef);
+        let rows = RecordBatch::try_from_iter([values, keys(&[0.0, 1.0, -0.0, f64::NAN, 0.0])]).unwrap();
+        let indexed = IndexedRows::new(rows, &["key".to_owned()]).unwrap();
+        let asked = RecordBatch::try_from_iter([keys(&[-f64::NAN, 2.0, -0.0, 1.0])]).unwrap();
+        let found = indexed.find(&asked).unwrap();
+        assert_eq!(found.counts, [1, 0, 3, 1]);
+        assert_eq!(found.rows.column(0).as_primitive::<Int32Type>().values(), &[3, 0, 2, 4, 1]);
     }
 }

@@ -1,7 +1,7 @@
 //! Divides the state of a sink among the subtasks that restore it. *Pure*.
 //!
 //! If each got the state of all, a restore would grow with the square of the parallelism. Only the sink knows
-//! who needs what, so the coordinator asks [`crate::SinkFactory::divide_state`].
+//! who needs what, so the coordinator asks [`crate::Sink::divide_state`].
 
 use std::ops::RangeInclusive;
 

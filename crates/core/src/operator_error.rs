@@ -3,11 +3,11 @@
 use std::error::Error as StdError;
 use std::fmt;
 
-use weir_core::{ErrorDomain, RetryHint};
+use crate::{ErrorDomain, RetryHint};
 
 /// Why an operator, source or sink failed.
 ///
-/// A bad **record** is not an error: it goes to the dead-letter output (see [`crate::BadRecord`]).
+/// A bad **record** is not an error: it goes to the dead-letter output as a `BadRecord`.
 #[derive(Debug)]
 pub struct OperatorError {
     /// Page in `docs/errors`, like `sink-io`.
@@ -74,47 +74,8 @@ impl From<arrow_schema::ArrowError> for OperatorError {
     }
 }
 
-impl From<weir_core::key_hash::NotAKey> for OperatorError {
-    fn from(error: weir_core::key_hash::NotAKey) -> Self {
+impl From<crate::key_hash::NotAKey> for OperatorError {
+    fn from(error: crate::key_hash::NotAKey) -> Self {
         OperatorError::internal("a key column has no hash").because(error)
-    }
-}
-
-/// Adds the domain to an error of the state library.
-impl From<weir_state::StateError> for OperatorError {
-    fn from(error: weir_state::StateError) -> Self {
-        use weir_state::StateError;
-        match error {
-            StateError::Incompatible { message, cause } => {
-                let error = OperatorError::user("state-incompatible", message);
-                OperatorError { source: cause.map(Into::into), ..error }
-            }
-            StateError::Store(error) => error.into(),
-            StateError::Arrow(error) => error.into(),
-            StateError::NotAKey(error) => error.into(),
-            StateError::Other(error) => match error.downcast::<OperatorError>() {
-                Ok(error) => *error,
-                Err(error) => OperatorError::internal("state cannot be read").because(error),
-            },
-            StateError::Damaged { .. } | StateError::Lost => {
-                OperatorError::external("state-store", error.to_string())
-            }
-            StateError::Undeletable | StateError::KeyTwice | StateError::BrokenOff => {
-                OperatorError::internal(error.to_string())
-            }
-        }
-    }
-}
-
-/// The disk for state may have room again after a restart, or on another worker.
-impl From<weir_state::StateStoreError> for OperatorError {
-    fn from(error: weir_state::StateStoreError) -> Self {
-        if error.is_unsupported() {
-            let message = "state must go to disk, and this worker was built without RocksDB; raise its \
-                           --memory, or build it with the feature 'rocksdb'";
-            return OperatorError::user("state-store", message);
-        }
-        OperatorError::external("state-store", "state does not fit memory and cannot be kept on disk")
-            .because(error)
     }
 }

@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_core::{Batch, CheckpointId, Clock, OperatorUid, SplitIndex, SubtaskIndex, Value};
 
 use crate::bad_record::BadRecord;
-use crate::{Gauges, MemoryBudget, OperatorError, Result, SplitEvent};
+use crate::shared_log::LogSeat;
+use crate::{Gauges, MemoryBudget, OperatorError, Result};
 
 /// The least index of a lane. A lane keeps its watermark in any subtask that opens it after a restore.
 pub const FIRST_LANE: SplitIndex = SplitIndex(1 << 30);
@@ -83,6 +84,8 @@ pub struct ReaderContext {
     pub clock: Arc<dyn Clock>,
     /// Shows figures that only the reader knows.
     pub gauges: Gauges,
+    /// Its place among the readers of a [shared log](crate::shared_log), if its source names one.
+    pub log_seat: Option<LogSeat>,
 }
 
 /// An event that a reader returns.
@@ -96,6 +99,31 @@ pub enum SourceEvent {
     SplitFinished(SplitIndex),
     /// All splits are finished, and no more will be added.
     EndOfInput,
+}
+
+/// An event of a source's splits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SplitEvent {
+    /// The subtask reads this split from now on. It holds the watermark back until it is finished or idle.
+    Added(SplitIndex),
+    /// The subtask will read this split after others. It holds the watermark back like an added one, but it
+    /// cannot become idle before its first rows: rows are waiting in it, and they would be late.
+    Queued(SplitIndex),
+    /// The split was read to its end.
+    Finished(SplitIndex),
+    /// The split has records that wait for their turn, so the next `Waited` is no silence of it.
+    Backlogged(SplitIndex),
+    /// The source has waited `waited_us` microseconds for rows of all added splits, whichever of them had
+    /// some. Time under backpressure does not count. Sent about every `pipeline.auto-watermark-interval`.
+    Waited {
+        /// **Units**: microseconds since the last such event.
+        waited_us: i64,
+    },
+    /// The subtask has no splits and waits for new ones. Sent as often as `Waited`.
+    Unassigned {
+        /// **Units**: microseconds since the last such event.
+        waited_us: i64,
+    },
 }
 
 /// When a reader starts to read a split.
