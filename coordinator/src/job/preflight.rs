@@ -73,6 +73,10 @@ async fn ask(
         PlannedRole::Sink => registry.configured_sink(kind, settings)?.preflight(&operator.output).await?,
         PlannedRole::Operator => return Ok(Vec::new()),
     };
+    // The job master would take such a sink for one that writes at once and may be stopped.
+    if registry.describe_sink(kind, settings, &operator.output).is_none() {
+        return Err(OperatorError::internal("the sink refuses the input that it has accepted at planning"));
+    }
     if plan.options.checkpoints.interval.is_none() && SinkDelivery::of(operator, registry).writes_ahead {
         risks.push(NO_CHECKPOINTS.to_owned());
     }

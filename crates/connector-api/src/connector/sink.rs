@@ -20,6 +20,7 @@ pub trait SinkFactory: Send + Sync {
     fn kind(&self) -> &'static str;
 
     /// Parses and checks the settings; `None` after recording problems. Pure: touches no file or network.
+    /// The `settings` name their operator only at planning, so take no name from that.
     fn configure(&self, settings: &Settings<'_>) -> Option<Box<dyn Sink>>;
 
     /// Parses the settings of a planned job. The default goes on despite problems that leave a sink.
