@@ -16,7 +16,7 @@ use super::{PreparedJob, whole_job};
 /// revisions that 0.3 stored have it.
 const EARLIER_PLAN: &str = "earlier_plan";
 /// The settings in which the sinks of 0.2 have their keys.
-const KEYS_OF_SINKS: [&str; 4] = ["key", "table_key", "upsert_key", "primary_key"];
+const KEYS_OF_SINKS: [&str; 5] = ["key", "table_key", "upsert_key", "primary_key", "commands"];
 
 /// The graph in today's form.
 pub(super) fn upgraded(mut graph: v1::JobGraph) -> v1::JobGraph {
@@ -45,16 +45,24 @@ pub(crate) fn has_old_steps(stored: &v1::JobGraph, graph: &v1::JobGraph) -> bool
 
 /// Whether `graph` cuts the times of a source or a lookup to their precision, while `stored` has them whole.
 fn cuts_whole_times(stored: &v1::JobGraph, graph: &v1::JobGraph) -> bool {
-    let has_lookup = stored.operators.iter().any(|step| step.kind == "lookup");
-    if has_lookup && !calls(stored, "sql_cut") && calls(graph, "sql_cut") {
-        return true;
-    }
     let is_new = |step: &&v1::Operator| stored.operators.iter().all(|before| before.uid != step.uid);
     let has_same_columns = |source: &str| {
         setting(stored, source, "schema").is_some_and(|old| setting(graph, source, "schema") == Some(old))
     };
     let new_steps = graph.operators.iter().filter(is_new);
     new_steps.filter_map(|step| step.uid.strip_suffix(PRECISION_SUFFIX)).any(has_same_columns)
+        || looked_up_columns(stored).iter().any(|column| cuts(graph, column) && !cuts(stored, column))
+}
+
+/// The names under which lookups add their columns, each of which is given as `"stored" AS "name"`.
+fn looked_up_columns(graph: &v1::JobGraph) -> Vec<String> {
+    let lookups = graph.operators.iter().filter(|step| step.kind == "lookup");
+    let columns = lookups.filter_map(|lookup| setting(graph, &lookup.uid, "columns")).flat_map(texts);
+    columns.filter_map(|column| Some(column.rsplit_once(" AS ")?.1.trim_matches('"').to_owned())).collect()
+}
+
+fn cuts(graph: &v1::JobGraph, column: &str) -> bool {
+    calls(graph, &format!("sql_cut({column},")) || calls(graph, &format!("sql_cut(\"{column}\","))
 }
 
 /// What old steps in the `manifest` add to the `verdicts` on a job: the sinks that would miss their rows,
@@ -84,18 +92,23 @@ pub(super) fn problems_of_old_steps(
     problems
 }
 
-/// The name of the setting that has a sink's key, and its text: a list of columns, or a template that names
-/// them. Only a stored graph has the keys that a submission has found in the target.
-fn stored_key(stored: &v1::JobGraph, sink: &str) -> Option<(&'static str, String)> {
-    KEYS_OF_SINKS.into_iter().find_map(|name| Some((name, setting(stored, sink, name)?.to_string())))
+/// The setting by which a sink has this column in its key. Only a stored graph has the keys that a
+/// submission has found in the target.
+fn key_with(stored: &v1::JobGraph, sink: &str, column: &str) -> Option<&'static str> {
+    let placeholder = format!("{{{column}}}");
+    KEYS_OF_SINKS.into_iter().find(|&name| {
+        setting(stored, sink, name).into_iter().flat_map(texts).any(|text| match name {
+            // A command of Redis has its key as the second word.
+            "commands" => text.split_whitespace().nth(1).is_some_and(|key| key.contains(&placeholder)),
+            _ => text == column || text.contains(&placeholder),
+        })
+    })
 }
 
 fn time_in_key(stored: &v1::JobGraph, sink: &PlannedOperator) -> Option<Problem> {
-    let (field, key) = stored_key(stored, &sink.uid.0)?;
-    let mut columns = sink.inputs.first()?.fields().iter();
-    let time = columns.find(|column| {
-        data_type::name(column.data_type()).starts_with("TIMESTAMP") && key.contains(column.name())
-    })?;
+    let columns = sink.inputs.first()?.fields().iter();
+    let mut times = columns.filter(|column| data_type::name(column.data_type()).starts_with("TIMESTAMP"));
+    let (time, field) = times.find_map(|time| Some((time, key_with(stored, &sink.uid.0, time.name())?)))?;
     let reason = format!(
         "its key has the time '{}', which would now be cut to its precision and miss the rows that it has \
          written [state-incompatible]",
@@ -113,8 +126,18 @@ fn setting(graph: &v1::JobGraph, uid: &str, name: &str) -> Option<Value> {
 fn calls(graph: &v1::JobGraph, call: &str) -> bool {
     graph.operators.iter().any(|operator| {
         let settings = convert::struct_to_map(operator.settings.clone()).unwrap_or_default();
-        settings.values().any(|value| value.to_string().contains(call))
+        settings.into_values().flat_map(texts).any(|text| text.contains(call))
     })
+}
+
+/// All texts in a value.
+fn texts(value: Value) -> Vec<String> {
+    match value {
+        Value::Text(text) => vec![text],
+        Value::List(items) => items.into_iter().flat_map(texts).collect(),
+        Value::Map(fields) => fields.into_values().flat_map(texts).collect(),
+        _ => Vec::new(),
+    }
 }
 
 #[cfg(test)]
@@ -143,16 +166,32 @@ mod tests {
 
     #[test]
     fn key_is_found_in_each_kind_of_sink() {
-        let stored = graph(&[
-            ("kafka", "key", "at"),
-            ("dynamodb", "table_key", "at"),
-            ("delta", "upsert_key", "at"),
-            ("iceberg", "primary_key", "at"),
-            ("files", "path", "at"),
-        ]);
-        let has_time = |sink| stored_key(&stored, sink).is_some_and(|(_, key)| key.contains("at"));
-        let sinks = ["kafka", "dynamodb", "delta", "iceberg", "files", "added"];
-        assert_eq!(sinks.map(has_time), [true, true, true, true, false, false]);
+        for (name, value, has_time) in [
+            ("key", "at", true),
+            ("key", "truck:{at}", true),
+            ("key", "category", false),
+            ("table_key", "at", true),
+            ("upsert_key", "at", true),
+            ("primary_key", "at", true),
+            ("commands", "HSET \"trips:{id}:{at}\" km {km}", true),
+            ("commands", "HSET \"trips:{id}\" at {at}", false),
+            ("path", "at", false),
+        ] {
+            let found = key_with(&graph(&[("out", name, value)]), "out", "at");
+            assert_eq!(found, has_time.then_some(name), "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn only_a_cut_of_a_looked_up_column_tells_of_an_old_lookup() {
+        let with_step = |columns| {
+            let mut job = graph(&[("rates", "columns", "\"ts\" AS \"since\""), ("out", "columns", columns)]);
+            job.operators[0].kind = "lookup".to_owned();
+            job
+        };
+        let stored = with_step("since, sql_cut(other, 0)");
+        assert!(has_old_steps(&stored, &with_step("sql_cut(since, 3), sql_cut(other, 0)")));
+        assert!(!has_old_steps(&with_step("since"), &stored));
     }
 
     #[test]

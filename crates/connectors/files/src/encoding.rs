@@ -63,7 +63,11 @@ pub fn as_utf8(
     declared: &'static Encoding,
 ) -> io::Result<(Box<dyn Read + Send>, Option<Transcoding>)> {
     let mut front = Vec::new();
-    (&mut bytes).take(SIGNATURE_BYTES_MAX as u64).read_to_end(&mut front)?;
+    (&mut bytes).take(MARK_BYTES_MAX as u64).read_to_end(&mut front)?;
+    // Text in UTF-8 from a pipe should not wait for more bytes.
+    if foreign_encoding(&front, declared).is_some() {
+        (&mut bytes).take((SIGNATURE_BYTES_MAX - MARK_BYTES_MAX) as u64).read_to_end(&mut front)?;
+    }
     // A binary file keeps the signature by which it is refused.
     let encoding = foreign_encoding(&front, declared).filter(|_| of_binary(&front).is_none());
     // A pipe cannot be rewound.
