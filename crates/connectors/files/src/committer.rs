@@ -53,8 +53,8 @@ use crate::{overwrite, private, retire};
 pub struct FileCommitter {
     /// How buckets are reached.
     pub access: BucketAccess,
-    /// The settings of the sink. Committables contain all that `publish` needs; other methods need these.
-    pub settings: Option<SinkSettings>,
+    /// The settings of the sink.
+    pub settings: SinkSettings,
     /// The job and sink that publish.
     pub context: CommitContext,
 }
@@ -68,10 +68,7 @@ type OwnOutput = (PathBuf, Option<String>);
 impl FileCommitter {
     /// The names of a sink's output, in the directory that its settings name now.
     fn names(&self, job: JobId, sink: &OperatorUid) -> Result<PartNames> {
-        let Some(settings) = &self.settings else {
-            return Err(OperatorError::internal("the settings of a file sink were not checked"));
-        };
-        Ok(PartNames::new(job, sink, settings.split_path()?, settings.extension()))
+        Ok(PartNames::new(job, sink, self.settings.split_path()?, self.settings.extension()))
     }
 
     fn storages(&self) -> OutputStorages {
@@ -88,11 +85,6 @@ impl FileCommitter {
         mark_of(self.context.job, &self.context.sink)
     }
 
-    /// The directory that the settings name, and the single file in it.
-    fn own(&self) -> Result<Option<OwnOutput>> {
-        self.settings.as_ref().map(SinkSettings::split_path).transpose()
-    }
-
     fn is_confirmed(&self, cut: &CommittedCut, committable: &Committable) -> bool {
         cut.incarnation == self.context.incarnation && committable.checkpoint <= self.context.published
     }
@@ -102,25 +94,26 @@ impl FileCommitter {
 impl SinkCommitter for FileCommitter {
     async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
         let are_confirmed: Vec<bool> = committables.iter().map(|one| self.is_confirmed(cut, one)).collect();
-        let (mut storages, mark, own) = (self.storages(), self.mark(), self.own()?);
-        let success_files = self.settings.as_ref().and_then(|settings| settings.success_files.clone());
-        let overwriting = self.settings.clone().filter(|settings| settings.overwrite.is_some());
+        let (mut storages, mark, settings) = (self.storages(), self.mark(), self.settings.clone());
+        let own = settings.split_path()?;
         run(move || {
-            let commits: Vec<_> = read(&committables, own.as_ref())?.into_iter().zip(are_confirmed).collect();
-            let missing = publish(&commits, (&mark, own.as_ref()), &mut storages)?;
-            if let Some(settings) = overwriting {
+            let commits: Vec<_> = read(&committables, &own)?.into_iter().zip(are_confirmed).collect();
+            let (directory, _) = own;
+            let missing = publish(&commits, (&mark, &directory), &mut storages)?;
+            if settings.overwrite.is_some() {
                 remove_replaced(&commits, &settings, missing.as_deref(), &mut storages)?;
             }
-            let Some((success_files, (directory, _))) = success_files.zip(own) else { return Ok(()) };
-            mark_partitions(&commits, &success_files, &directory, &mut storages)
+            let Some(success_files) = &settings.success_files else { return Ok(()) };
+            mark_partitions(&commits, success_files, &directory, &mut storages)
         })
         .await
     }
 
     async fn discard(&mut self, committables: Vec<Committable>) -> Result<()> {
-        let (mut storages, mut known, own) = (self.storages_to_clear(), KnownPins::new(), self.own()?);
+        let (mut storages, mut known) = (self.storages_to_clear(), KnownPins::new());
+        let own = self.settings.split_path()?;
         clear(move || {
-            let commits = read(&committables, own.as_ref())?;
+            let commits = read(&committables, &own)?;
             commits.iter().try_for_each(|commit| discard(commit, &mut storages, &mut known))
         })
         .await
@@ -169,8 +162,8 @@ impl SinkCommitter for FileCommitter {
 }
 
 /// Decodes committables, which may come from a savepoint, and checks all before any is carried out.
-fn read(committables: &[Committable], own: Option<&OwnOutput>) -> Result<Vec<FileCommit>> {
-    let own = own.map(|(directory, file)| (directory.as_path(), file.as_deref()));
+fn read(committables: &[Committable], (directory, file): &OwnOutput) -> Result<Vec<FileCommit>> {
+    let own = (directory.as_path(), file.as_deref());
     let checked = |committable: &Committable| {
         let commit = FileCommit::of_value(&committable.description)?;
         check_commit(&commit, own).map(|()| commit)
@@ -194,12 +187,10 @@ async fn clear(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()>
 /// Returns a part that is gone in both forms and counts as taken by its reader, if there is one.
 fn publish(
     commits: &[MaybeConfirmed],
-    (mark, own): (&str, Option<&OwnOutput>),
+    (mark, own): (&str, &Path),
     storages: &mut OutputStorages,
 ) -> Result<Option<PathBuf>> {
-    if let Some((directory, _)) = own {
-        retire::check(&storages.of(directory)?, directory, mark)?;
-    }
+    retire::check(&storages.of(own)?, own, mark)?;
     let mut parts: BTreeMap<&Path, BTreeSet<String>> = BTreeMap::new();
     for (directory, name) in commits.iter().filter_map(|(commit, _)| home_of(commit.part_to_show()?.0)) {
         parts.entry(directory).or_default().insert(name.to_owned());
@@ -257,8 +248,7 @@ fn publish(
         if let FileCommit::CloseDirectory { directory, mark, token } = commit
             && closed.insert((directory, mark, token))
         {
-            let is_own = own.is_some_and(|(own, _)| own == directory);
-            if is_own && matches!(storages.of(directory)?, OutputStorage::Disk) {
+            if directory == own && matches!(storages.of(directory)?, OutputStorage::Disk) {
                 create_directory(directory)?;
             }
             close_directory(directory, (mark, *token), storages)?;

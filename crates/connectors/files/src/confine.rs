@@ -51,9 +51,9 @@ pub fn check_parts(directory: &Path, parts: &[FilePart]) -> Result<()> {
 /// May look at the disk.
 ///
 /// **Errors**: `restore-path`.
-pub fn check_commit(commit: &FileCommit, own: Option<(&Path, Option<&str>)>) -> Result<()> {
+pub fn check_commit(commit: &FileCommit, own: (&Path, Option<&str>)) -> Result<()> {
     match commit {
-        FileCommit::RenamePart(part) => check_rename(part, own.map(|(directory, _)| directory)),
+        FileCommit::RenamePart(part) => check_rename(part, own.0),
         FileCommit::CompleteUpload { target, .. } => {
             let is_part = name_of(target).is_some_and(is_visible_part) && home_of(target).is_some();
             require(is_part, target, "it is no part of a directory")
@@ -64,7 +64,7 @@ pub fn check_commit(commit: &FileCommit, own: Option<(&Path, Option<&str>)>) -> 
             require(is_below, &directory.join(partition), "it is no partition")
         }
         FileCommit::RemoveReplaced { directory, files } => {
-            require(own == Some((directory, None)), directory, "it is not the path of the sink")?;
+            require(own == (directory.as_path(), None), directory, "it is not the path of the sink")?;
             files.iter().try_for_each(|file| check_replaced(directory, file))
         }
         FileCommit::CloseDirectory { directory, mark, .. } => check_mark(mark, directory),
@@ -79,13 +79,13 @@ fn check_replaced(directory: &Path, file: &str) -> Result<()> {
     require(is_visible && is_below, &path, "it is no file of the sink's directory")
 }
 
-fn check_rename(PartPaths { in_progress, target }: &PartPaths, own: Option<&Path>) -> Result<()> {
+fn check_rename(PartPaths { in_progress, target }: &PartPaths, own: &Path) -> Result<()> {
     let visible = name_of(in_progress).and_then(|name| name.strip_prefix('.')?.strip_suffix(IN_PROGRESS));
     require(visible.is_some_and(is_visible_part), in_progress, "it is no hidden part of a directory")?;
     let is_below = in_progress.parent().zip(target.parent()).is_some_and(|(directory, partition)| {
         partition.strip_prefix(directory).is_ok_and(|below| below.components().all(is_partition))
             // Whoever wrote the savepoint may have made that directory too, with links in it.
-            && (own == Some(directory) || real(partition).starts_with(real(directory)))
+            && (own == directory || real(partition).starts_with(real(directory)))
     });
     require(is_below && name_of(target) == visible, target, "it is not where its part belongs")
 }
@@ -94,10 +94,10 @@ fn is_partition(part: Component<'_>) -> bool {
     matches!(part, Component::Normal(name) if name.as_encoded_bytes().contains(&b'='))
 }
 
-fn check_join(whole: &JoinedFile, own: Option<(&Path, Option<&str>)>) -> Result<()> {
+fn check_join(whole: &JoinedFile, own: (&Path, Option<&str>)) -> Result<()> {
     check_mark(&whole.mark, &whole.directory)?;
     check_parts(&whole.directory, &whole.parts)?;
-    let is_own = own == Some((&whole.directory, Some(&whole.file)));
+    let is_own = own == (whole.directory.as_path(), Some(whole.file.as_str()));
     let has_part_there = whole
         .parts
         .iter()
@@ -190,7 +190,7 @@ mod tests {
             (false, join("/out", "a.csv", MARK, &[".a.csv.@.inprogress", "/old/app.conf"])),
             (false, join("/out", "a.csv", "/../x", &[".a.csv.@.inprogress"])),
         ] {
-            let checked = check_commit(&commit, Some((Path::new("/out"), Some("a.csv"))));
+            let checked = check_commit(&commit, (Path::new("/out"), Some("a.csv")));
             assert_eq!(
                 checked.err().map(|error| error.code),
                 (!is_allowed).then_some(RESTORE_PATH),
@@ -207,8 +207,8 @@ mod tests {
         std::os::unix::fs::symlink(&elsewhere, old.join("day=1")).expect("links");
         let at = old.display();
         let commit = rename(&format!("{at}/.part-@.csv.inprogress"), &format!("{at}/day=1/part-@.csv"));
-        assert!(check_commit(&commit, Some((Path::new("/out"), None))).is_err());
-        assert!(check_commit(&commit, Some((&old, None))).is_ok(), "its own links are the user's");
+        assert!(check_commit(&commit, (Path::new("/out"), None)).is_err());
+        assert!(check_commit(&commit, (old.as_path(), None)).is_ok(), "its own links are the user's");
     }
 
     #[test]

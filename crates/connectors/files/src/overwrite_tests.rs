@@ -210,7 +210,7 @@ fn files_that_may_not_be_the_tables_stop_the_job() {
     let error = overwrite(&on_disk(directory.path(), Value::Null), &[1]).unwrap_err();
     assert!(error.message.contains("is a link"), "{error}");
 
-    let own = Some((directory.path(), None));
+    let own = (directory.path(), None);
     let removal = |directory: &Path, file: &str| FileCommit::RemoveReplaced {
         directory: directory.to_path_buf(),
         files: vec![file.to_owned()],

@@ -62,7 +62,7 @@ impl FileSink {
         FileSink { environment: Some(environment), limits }
     }
 
-    pub(crate) fn access(&self, options: S3Options) -> BucketAccess {
+    fn access(&self, options: S3Options) -> BucketAccess {
         let environment = self.environment.clone().unwrap_or_else(S3Environment::of_process);
         BucketAccess { options, environment, limits: self.limits.clone() }
     }
@@ -182,7 +182,7 @@ impl Sink for ConfiguredFileSink {
 
     async fn committer(self: Box<Self>, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         self.check_host().await?;
-        Ok(Box::new(FileCommitter { access: self.access, settings: Some(self.settings), context }))
+        Ok(Box::new(FileCommitter { access: self.access, settings: self.settings, context }))
     }
 }
 

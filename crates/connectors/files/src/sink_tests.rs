@@ -105,16 +105,6 @@ pub(super) fn as_committables(prepared: PreparedOutput) -> Vec<Committable> {
     (0..).zip(prepared.items).map(committable).collect()
 }
 
-/// A committer that publishes into any directory.
-pub(super) async fn committer() -> Box<dyn SinkCommitter> {
-    let access = SINK.access(weir_s3::S3Options::default());
-    Box::new(crate::committer::FileCommitter {
-        access,
-        settings: None,
-        context: commit_context(&SettingsMap::new()),
-    })
-}
-
 /// What the engine orders when the job has finished.
 async fn sweep(settings: &SettingsMap) {
     let leftovers = SinkLeftovers { job: JobId(0xdb), sink: "out".into(), last: None, keeps_last: false };
@@ -176,7 +166,7 @@ fn nothing_hidden_is_left_when_subtasks_end_in_different_cuts() {
             let mut writer = SINK.writer(context(&map, plain_schema(), subtask)).await.expect("opens");
             writer.write(rows(&[(0, "a", 1.5)], plain_schema())).await.expect("writes");
             let output = as_committables(writer.prepare(SinkCut::End).await.expect("prepares"));
-            committer().await.publish(&CUT, output).await.expect("publishes");
+            committer_of(&map).await.publish(&CUT, output).await.expect("publishes");
         }
         sweep(&map).await;
     });
@@ -188,21 +178,21 @@ fn nothing_hidden_is_left_when_subtasks_end_in_different_cuts() {
 fn nothing_is_visible_before_publish_and_publishing_twice_changes_nothing() {
     let directory = tempfile::tempdir().expect("a directory");
     let target = directory.path().join("deep/er/out.csv");
-    let more = [("format", "csv".into())];
+    let map = settings(&target, &[("format", "csv".into())]);
     run(async {
         let batches =
             vec![rows(&[(0, "a,\"b\"", 38000.0)], plain_schema()), rows(&[(0, "c", 0.5)], plain_schema())];
-        let committables = write_and_prepare(&settings(&target, &more), batches).await;
+        let committables = write_and_prepare(&map, batches).await;
         let parent = target.parent().expect("a parent");
         assert_eq!(
             files(parent).iter().map(|file| file.0.as_str()).collect::<Vec<_>>(),
             [".out.csv.000000000000000000000000000000db-8bb39110-0-1-1-0.inprogress"]
         );
-        let mut committer = committer().await;
+        let mut committer = committer_of(&map).await;
         let expected = vec![("out.csv".to_owned(), "k,v\n\"a,\"\"b\"\"\",38000.0\nc,0.5\n".to_owned())];
         for _ in 0..2 {
             committer.publish(&CUT, committables.clone()).await.expect("publishes");
-            sweep(&settings(&target, &more)).await;
+            sweep(&map).await;
             assert_eq!(files(parent), expected);
         }
         committer.discard(committables.clone()).await.expect("discards what is gone");
@@ -217,13 +207,13 @@ fn nothing_is_visible_before_publish_and_publishing_twice_changes_nothing() {
 fn publishing_replaces_an_older_file() {
     let directory = tempfile::tempdir().expect("a directory");
     let target = directory.path().join("out.json");
+    let map = settings(&target, &[]);
     std::fs::write(&target, "old").expect("writes");
     run(async {
-        let committables =
-            write_and_prepare(&settings(&target, &[]), vec![rows(&[(0, "a", 1.0)], plain_schema())]).await;
+        let committables = write_and_prepare(&map, vec![rows(&[(0, "a", 1.0)], plain_schema())]).await;
         assert_eq!(std::fs::read_to_string(&target).expect("reads"), "old");
-        committer().await.publish(&CUT, committables).await.expect("publishes");
-        sweep(&settings(&target, &[])).await;
+        committer_of(&map).await.publish(&CUT, committables).await.expect("publishes");
+        sweep(&map).await;
     });
     assert_eq!(files(directory.path()), [("out.json".to_owned(), "{\"k\":\"a\",\"v\":1.0}\n".to_owned())]);
 }
@@ -250,7 +240,7 @@ fn abort_and_discard_leave_nothing() {
         assert_eq!(files(&directory.path().join("parts")).len(), 6);
         writer.abort().await;
         assert_eq!(files(&directory.path().join("parts")).len(), 3, "what was prepared is left alone");
-        committer().await.discard(committables).await.expect("discards");
+        committer_of(&parts).await.discard(committables).await.expect("discards");
         assert_eq!(files(&directory.path().join("parts")), []);
     });
 }
@@ -262,7 +252,7 @@ fn directory_gets_rolled_parts_named_after_job_and_subtask() {
     run(async {
         let batches = (0..3).map(|n| rows(&[(0, "abc", f64::from(n))], plain_schema())).collect();
         let committables = write_and_prepare(&map, batches).await;
-        committer().await.publish(&CUT, committables).await.expect("publishes");
+        committer_of(&map).await.publish(&CUT, committables).await.expect("publishes");
         sweep(&map).await;
     });
     let job = "000000000000000000000000000000db";
@@ -283,7 +273,7 @@ fn empty_result_still_writes_its_file() {
             let committables = as_committables(
                 writer(&map, plain_schema()).await.prepare(SinkCut::End).await.expect("prepares"),
             );
-            committer().await.publish(&CUT, committables).await.expect("publishes");
+            committer_of(&map).await.publish(&CUT, committables).await.expect("publishes");
             sweep(&map).await;
         });
     }
@@ -321,7 +311,7 @@ fn compressed_text_and_parquet_are_read_back() {
             let many: Vec<_> =
                 (0..200).map(|n| rows(&vec![(0, "key", f64::from(n)); 100], plain_schema())).collect();
             let committables = write_and_prepare(&map, many).await;
-            committer().await.publish(&CUT, committables).await.expect("publishes");
+            committer_of(&map).await.publish(&CUT, committables).await.expect("publishes");
         });
         std::fs::read(directory.path().join(name)).expect("reads")
     };
@@ -349,14 +339,15 @@ fn parquet_has_the_chosen_codec_also_when_its_parts_are_joined() {
     ] {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("a.parquet");
+        let map = settings(&path, &[(setting, word.into())]);
         run(async {
-            let mut writer = writer(&settings(&path, &[(setting, word.into())]), plain_schema()).await;
+            let mut writer = writer(&map, plain_schema()).await;
             let mut prepared = PreparedOutput::default();
             for cut in [SinkCut::Checkpoint(weir_core::CheckpointId(1)), SinkCut::End] {
                 writer.write(rows(&[(0, "key", 1.0)], plain_schema())).await.expect("writes");
                 prepared = writer.prepare(cut).await.expect("prepares");
             }
-            committer().await.publish(&CUT, as_committables(prepared)).await.expect("publishes");
+            committer_of(&map).await.publish(&CUT, as_committables(prepared)).await.expect("publishes");
         });
         let file = SerializedFileReader::new(std::fs::File::open(&path).expect("opens")).expect("Parquet");
         let codec = file.metadata().row_group(0).column(0).compression();
@@ -397,6 +388,7 @@ fn sink_with_upsert_key_takes_last_rows() {
 #[test]
 fn secrets_are_no_parts() {
     let directory = tempfile::tempdir().expect("a directory");
+    let map = settings(directory.path(), &[("format", "csv".into())]);
     let secret = "/proc/self/environ".to_owned();
     let part = FilePart { name: secret.clone(), bytes: 0, hash: None, level: 0 };
     let joined = FileCommit::JoinParts(JoinedFile {
@@ -411,7 +403,7 @@ fn secrets_are_no_parts() {
     for commit in [joined, FileCommit::RenamePart(PartPaths { in_progress: secret.into(), target })] {
         let item = PreparedItem { description: commit.to_value().expect("UTF-8"), pieces: Vec::new() };
         let committables = as_committables(PreparedOutput { items: vec![item], ..PreparedOutput::default() });
-        let error = run(async { committer().await.publish(&CUT, committables).await });
+        let error = run(async { committer_of(&map).await.publish(&CUT, committables).await });
         assert_eq!(error.expect_err("is refused").code, "restore-path");
         assert!(!directory.path().join("out").exists());
     }
@@ -440,7 +432,7 @@ fn subtask_that_restarts_alone_removes_its_own_leftovers_and_no_part_of_others()
             again.write(row("again")).await.expect("writes");
             for mut writer in [again, other] {
                 let output = as_committables(writer.prepare(SinkCut::End).await.expect("prepares"));
-                committer().await.publish(&CUT, output).await.expect("publishes");
+                committer_of(&map).await.publish(&CUT, output).await.expect("publishes");
             }
         });
         let parts = files(directory.path()).into_iter().filter(|(name, _)| name.contains("part-"));

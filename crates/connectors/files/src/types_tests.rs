@@ -13,7 +13,7 @@ use weir_testkit::source_contract::lines;
 
 use super::commit::FileCommit;
 use super::sink_state::{FilePart, part_path};
-use super::sink_tests::{self, CUT, committer, write_and_prepare};
+use super::sink_tests::{self, CUT, committer_of, write_and_prepare};
 use super::source_tests::{read_all, runtime, settings};
 
 const PEERS: &str = include_str!("types_peers.py");
@@ -63,8 +63,9 @@ fn every_type_is_what_pyarrow_and_duckdb_write_and_read() {
         let out = path(&format!("weir.{extension}"));
         let batches = vec![Batch::new(rows.slice(0, 1), 0), Batch::new(rows.slice(1, 2), 0)];
         runtime().block_on(async {
-            let output = write_and_prepare(&sink_tests::settings(&out, &[]), batches).await;
-            committer().await.publish(&CUT, output).await.expect("publishes");
+            let map = sink_tests::settings(&out, &[]);
+            let output = write_and_prepare(&map, batches).await;
+            committer_of(&map).await.publish(&CUT, output).await.expect("publishes");
         });
         python::run(PEERS, &[&"check", &out]);
         assert_eq!(read(&out, &COLUMNS[..count]), rows, "{extension}");
@@ -83,7 +84,8 @@ fn parts_with_lists_for_maps_are_joined_with_new_ones() {
     let rows = read(&input, &["m MAP<STRING, MAP<STRING, INT>>", "l ARRAY<ROW<key STRING, value INT>>"]);
     runtime().block_on(async {
         let new = vec![Batch::new(rows.slice(1, 1), 0)];
-        let mut output = write_and_prepare(&sink_tests::settings(&out, &[]), new).await;
+        let map = sink_tests::settings(&out, &[]);
+        let mut output = write_and_prepare(&map, new).await;
         let Ok(FileCommit::JoinParts(mut file)) = FileCommit::of_value(&output[0].description) else {
             panic!("a single file is joined");
         };
@@ -98,7 +100,7 @@ fn parts_with_lists_for_maps_are_joined_with_new_ones() {
             file.parts.insert(place, FilePart { name, bytes, hash: None, level: 0 });
         }
         output[0].description = FileCommit::JoinParts(file).to_value().expect("UTF-8");
-        committer().await.publish(&CUT, output).await.expect("publishes");
+        committer_of(&map).await.publish(&CUT, output).await.expect("publishes");
     });
     expect_test::expect![[r#"
         MAP(VARCHAR, MAP(VARCHAR, INTEGER)), STRUCT("key" VARCHAR, "value" INTEGER)[]
