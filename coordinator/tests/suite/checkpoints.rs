@@ -390,7 +390,8 @@ async fn finished_task_counts_for_all_later_checkpoints_and_is_deployed_again_af
     let dir = tempfile::tempdir().expect("a directory");
     let mut served = Served::start_mortal(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 2).await;
-    let id = served.submit(job(2, 2)).await;
+    // A restart of the failed task's region would leave the finished task alone.
+    let id = served.submit(job_with(2, 2, &[("jobmanager.execution.failover-strategy", "full")])).await;
     let deploy = worker.run_alone().await;
     served.until_state(&id, JobState::Running, nothing).await;
     let mut state = kept(&deploy, &deploy.tasks[0], 0, &["end"]);

@@ -396,7 +396,7 @@ fn secrets_are_no_parts() {
         parts: vec![part],
         fresh: 0,
         file: "out".to_owned(),
-        mark: "mark".to_owned(),
+        mark: crate::names::mark_of(JobId(0xdb), &"out".into()),
         is_parquet: false,
     });
     let target = directory.path().join("out");

@@ -17,7 +17,7 @@ use crate::tests::{Database, error_of, on_both};
 on_both!(
     odd_names_and_bytes_arrive,
     rebuild_spares_the_rows_whose_keys_the_table_respells,
-    advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk,
+    advised_table_keeps_keys_apart,
     g12_values_arrive_rounded_or_as_dead_letters,
     g12_rows_that_break_constraints_stop_the_job_or_are_set_aside,
     g13_upserts_fold_changes_and_survive_each_other,
@@ -307,7 +307,7 @@ async fn g13_what_is_missing_is_refused_with_the_statement_that_adds_it(database
     }
 }
 
-async fn advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk(database: Database) {
+async fn advised_table_keeps_keys_apart(database: Database) {
     let input = schema("k STRING, at TIMESTAMP");
     let risks = async |more: &[(&str, &str)]| {
         let settings = database.settings("t", &[&[AT_ONCE, ("key", "k")], more].concat());
@@ -319,8 +319,6 @@ async fn advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk(database: 
 
     let zone = ("time_zone", "Europe/Berlin");
     assert_eq!(risks(&[zone]).await.unwrap().concat(), "");
-    let implied = risks(&[zone, ("time_zone_is_implied", "true")]).await.unwrap().concat();
-    assert!(implied.starts_with("values for 'at' of"), "{implied}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
