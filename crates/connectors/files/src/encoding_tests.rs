@@ -26,6 +26,12 @@ fn big_endian(text: &str) -> Vec<u8> {
     text.encode_utf16().flat_map(u16::to_be_bytes).collect()
 }
 
+/// UTF-16LE in which each `#` is a surrogate without its partner.
+fn damaged(text: &str) -> Vec<u8> {
+    let units = text.encode_utf16().map(|unit| if unit == u16::from(b'#') { 0xd83d } else { unit });
+    units.flat_map(u16::to_le_bytes).collect()
+}
+
 fn marked(text: &str) -> String {
     format!("\u{feff}{text}")
 }
@@ -109,6 +115,73 @@ fn setting_says_the_encoding_of_a_file_without_a_mark() {
         let as_utf8 = read_all(&settings(&path, &[]), 1).expect("reads");
         assert_eq!((as_utf8.numbers(), as_utf8.bad.len()), (vec![], 1), "{label} is not guessed");
     }
+}
+
+/// The rows of a source, and the messages of its bad records.
+fn rows_and_reasons(settings: &SettingsMap) -> (Vec<String>, Vec<String>) {
+    run(async {
+        let mut given = SourceOutput::default();
+        read_on(settings, splits(settings, 1).await, usize::MAX, &mut given).await.expect("reads");
+        let reasons = Vec::from_iter(given.bad.drain(..).map(|bad| bad.message));
+        (rows(given), reasons)
+    })
+}
+
+#[test]
+fn damaged_record_is_bad_as_in_utf8_and_a_replacement_character_is_good() {
+    let records = [r#"{"n":1,"s":"a"}"#, r##"{"n":2,"s":"#"}"##, "{\"n\":3,\"s\":\"\u{fffd}\"}"];
+    let csv = "1,a\n2,#\n3,\u{fffd}\n";
+    for (name, text) in [
+        ("a.json", records.join("\n")),
+        ("a.json", format!("[{}]\n", records.join(","))),
+        ("a.json", format!("[\n{}\n]\n", records.join(",\n"))),
+        ("a.csv", format!("n,s\n{csv}")),
+        ("a.txt", csv.to_owned()),
+    ] {
+        let read_file = |bytes: &[u8]| {
+            let (_directory, path) = file(name, bytes);
+            let mut settings = settings(&path, &[]);
+            if name == "a.txt" {
+                settings.insert("schema".to_owned(), Value::from(vec![Value::from("line STRING")]));
+            }
+            rows_and_reasons(&settings)
+        };
+        let (good, reasons) = read_file(&damaged(&marked(&text)));
+        assert!(good.len() == 2 && good[1].contains("3,\u{fffd}"), "{text}: {good:?}");
+        assert!(reasons.len() == 1 && reasons[0].contains("not UTF-16LE"), "{text}: {reasons:?}");
+        let in_utf8 = Vec::from_iter(text.bytes().map(|byte| if byte == b'#' { 0xf6 } else { byte }));
+        assert_eq!(read_file(&in_utf8), (good, vec![reasons[0].replace("UTF-16LE", "UTF-8")]));
+    }
+}
+
+#[test]
+fn damage_and_a_truncated_last_character_are_bad_in_a_named_encoding() {
+    let (_directory, path) = file("a.csv", b"n,s\n1,\x95\n2,\x95\x5c\n3,\x95");
+    let (good, reasons) = rows_and_reasons(&cutting(&path, Some("shift_jis")));
+    assert_eq!(good, ["2,表"]);
+    assert_eq!(reasons, ["line 2: not Shift_JIS", "line 4: not Shift_JIS"]);
+}
+
+#[test]
+fn restored_reader_goes_on_after_damaged_records() {
+    let pair = |n: usize| format!("{{\"n\":{n},\"s\":\"#\"}}\n{{\"n\":{n},\"s\":\"Köln\"}}\n");
+    let (_directory, path) = file("a.json", &damaged(&marked(&String::from_iter((0..500).map(pair)))));
+    let settings = settings(&path, &[]);
+    run(async {
+        let mut given = SourceOutput::default();
+        let open = read_on(&settings, splits(&settings, 1).await, 5, &mut given).await.expect("reads");
+        read_on(&settings, open, usize::MAX, &mut given).await.expect("reads");
+        let bad_lines = Vec::from_iter(given.bad.drain(..).map(|bad| bad.position));
+        assert_eq!(bad_lines, Vec::from_iter((0..500_i64).map(|n| Some(2 * n + 1))));
+        assert_eq!(rows(given), rows_of_lines(500, "Köln"));
+    });
+}
+
+#[test]
+fn damaged_record_gives_no_column() {
+    let (_directory, path) = file("a.json", &damaged(&marked("{\"n\":1}\n{\"n#\":2}\n{\"s\":\"a\"}\n")));
+    let table = infer_table(path.to_str().expect("UTF-8"), &BTreeMap::new()).expect("finds");
+    assert_eq!(Vec::from_iter(table.columns.iter().map(|column| column.name.as_str())), ["n", "s"]);
 }
 
 #[test]

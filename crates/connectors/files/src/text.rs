@@ -11,6 +11,7 @@ use weir_formats::json::values::before_value;
 use weir_formats::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, DecodePosition, DecodedArray, too_long};
 
 use crate::blocks::{BlockOptions, Framing, OversizedLine, TextBlock, TextBlocks};
+use crate::encoding::MALFORMED;
 use crate::enumerate::FilePiece;
 use crate::input::Input;
 use crate::layout::{BYTE_ORDER_MARK, Layout};
@@ -477,9 +478,14 @@ impl TextSplit {
             CODE_TOO_LONG => BadRecord::beginning_text(bytes, bytes.len() as u64),
             _ => BadRecord::original_text(bytes),
         };
-        let reason = match place_within_line(&self.block, text.position.at, self.framing) {
-            Some(place) => &reason_with_place(&text.message, place),
+        // The formats see only the transcoded text, and so name the wrong encoding.
+        let message = match self.block.encoding.filter(|_| bytes.contains(&MALFORMED)) {
+            Some(encoding) => &text.message.replace("not UTF-8", &format!("not {}", encoding.name())),
             None => &text.message,
+        };
+        let reason = match place_within_line(&self.block, text.position.at, self.framing) {
+            Some(place) => &reason_with_place(message, place),
+            None => message,
         };
         self.bad_at(text.code, reason, (text.position.lines, offset), original)
     }
