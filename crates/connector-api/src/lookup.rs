@@ -5,8 +5,6 @@
 //! operator, so that they are the same for every system.
 
 use std::collections::BTreeMap;
-use std::iter::successors;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
@@ -15,7 +13,6 @@ use arrow_schema::SchemaRef;
 use arrow_select::take::take_record_batch;
 use async_trait::async_trait;
 use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
 use weir_core::key_hash::one_pattern_per_number;
 use weir_core::{Clock, OperatorUid, Settings, SubtaskIndex, Value};
 use xxhash_rust::xxh3::xxh3_64;
@@ -128,12 +125,12 @@ pub trait LookupTable: Send + Sync {
 pub struct IndexedRows {
     rows: RecordBatch,
     converter: RowConverter,
-    /// The key of each row.
+    /// Each key once. Its position here is its id.
     keys: Rows,
-    /// The first row of each key.
-    first_rows: HashTable<u32>,
-    /// For each row, the next one of its key.
-    next_rows: Vec<Option<NonZeroU32>>,
+    ids: HashTable<u32>,
+    /// `order[starts[id]..starts[id + 1]]` are the rows of a key.
+    starts: Vec<u32>,
+    order: Vec<u32>,
 }
 
 impl IndexedRows {
@@ -143,41 +140,78 @@ impl IndexedRows {
         let key_columns = rows.project(&positions.collect::<Result<Vec<_>, _>>()?)?;
         let fields = key_columns.columns().iter().map(|column| SortField::new(column.data_type().clone()));
         let converter = RowConverter::new(fields.collect())?;
-        let keys = encode(&converter, &key_columns)?;
-        let mut first_rows = HashTable::new();
-        let mut next_rows = vec![None; rows.num_rows()];
-        let key_of = |row: &u32| keys.row(*row as usize).data();
-        for row in (0..rows.num_rows() as u32).rev() {
-            let key = key_of(&row);
-            match first_rows.entry(xxh3_64(key), |first| key_of(first) == key, |first| xxh3_64(key_of(first)))
-            {
-                Entry::Occupied(mut first) => {
-                    next_rows[row as usize] = NonZeroU32::new(std::mem::replace(first.get_mut(), row));
-                }
-                Entry::Vacant(place) => _ = place.insert(row),
-            }
+        let mut keys = encode(&converter, &key_columns)?;
+        let KeyNumbering { ids, row_ids, first_rows } = KeyNumbering::of(&keys);
+        if first_rows.len() < rows.num_rows() {
+            keys = encode(&converter, &take_record_batch(&key_columns, &UInt32Array::from(first_rows))?)?;
         }
-        Ok(IndexedRows { rows, converter, keys, first_rows, next_rows })
+        // A counting sort. Each start begins at the end of its key's rows, and moves back as they are placed.
+        let mut starts = vec![0_u32; ids.len() + 1];
+        row_ids.iter().for_each(|id| starts[*id as usize] += 1);
+        (1..starts.len()).for_each(|id| starts[id] += starts[id - 1]);
+        let mut order = vec![0; row_ids.len()];
+        for (row, id) in row_ids.into_iter().enumerate().rev() {
+            let start = &mut starts[id as usize];
+            *start -= 1;
+            order[*start as usize] = row as u32;
+        }
+        Ok(IndexedRows { rows, converter, keys, ids, starts, order })
     }
 
     /// As [`LookupTable::find`].
     pub fn find(&self, keys: &RecordBatch) -> Result<FoundRows> {
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity(keys.num_rows());
         let mut counts = Vec::with_capacity(keys.num_rows());
         for key in &encode(&self.converter, keys)? {
-            let first = self.first_rows.find(xxh3_64(key.data()), |row| self.keys.row(*row as usize) == key);
-            let before = found.len();
-            found.extend(successors(first.copied(), |row| self.next_rows[*row as usize].map(u32::from)));
-            counts.push((found.len() - before) as u32);
+            let id = self.ids.find(xxh3_64(key.data()), |id| self.keys.row(*id as usize) == key);
+            let own = id.map(|id| self.rows_of(*id as usize)).unwrap_or_default();
+            found.extend_from_slice(own);
+            counts.push(own.len() as u32);
         }
         let rows = take_record_batch(&self.rows, &UInt32Array::from(found))?;
         Ok(FoundRows { rows, counts, bad: Vec::new() })
     }
 
+    fn rows_of(&self, id: usize) -> &[u32] {
+        &self.order[self.starts[id] as usize..self.starts[id + 1] as usize]
+    }
+
     /// Bytes of memory held.
     pub fn size_bytes(&self) -> usize {
-        let index = self.first_rows.allocation_size() + size_of_val(self.next_rows.as_slice());
+        let index = self.ids.allocation_size() + (self.starts.len() + self.order.len()) * size_of::<u32>();
         self.rows.get_array_memory_size() + self.keys.size() + index
+    }
+}
+
+/// Ids for the keys of rows, from 0 in the order in which the keys first occur.
+struct KeyNumbering {
+    /// The ids, by the hashes of their keys.
+    ids: HashTable<u32>,
+    /// The id of each row.
+    row_ids: Vec<u32>,
+    /// The first row of each id.
+    first_rows: Vec<u32>,
+}
+
+impl KeyNumbering {
+    fn of(keys: &Rows) -> KeyNumbering {
+        // Most tables have one row per key, and growing would hash the keys again.
+        let mut ids: HashTable<u32> = HashTable::with_capacity(keys.num_rows());
+        let mut row_ids = Vec::with_capacity(keys.num_rows());
+        let mut first_rows: Vec<u32> = Vec::new();
+        for (row, key) in keys.iter().enumerate() {
+            let key_of = |id: &u32| keys.row(first_rows[*id as usize] as usize);
+            let entry =
+                ids.entry(xxh3_64(key.data()), |id| key_of(id) == key, |id| xxh3_64(key_of(id).data()));
+            let next_id = first_rows.len() as u32;
+            let id = *entry.or_insert(next_id).get();
+            if id == next_id {
+                first_rows.push(row as u32);
+            }
+            row_ids.push(id);
+        }
+        ids.shrink_to_fit(|id| xxh3_64(keys.row(first_rows[*id as usize] as usize).data()));
+        KeyNumbering { ids, row_ids, first_rows }
     }
 }
 
@@ -191,7 +225,7 @@ fn encode(converter: &RowConverter, keys: &RecordBatch) -> Result<Rows> {
 mod tests {
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int32Type;
-    use arrow_array::{Float64Array, Int32Array};
+    use arrow_array::{Float64Array, Int32Array, StringArray};
 
     use super::*;
 
@@ -205,5 +239,20 @@ mod tests {
         let found = indexed.find(&asked).unwrap();
         assert_eq!(found.counts, [1, 0, 3, 1]);
         assert_eq!(found.rows.column(0).as_primitive::<Int32Type>().values(), &[3, 0, 2, 4, 1]);
+    }
+
+    #[test]
+    fn key_is_held_once_however_many_rows_it_has() {
+        let keys = |count: usize| {
+            let texts = StringArray::from_iter_values((0..count).map(|row| format!("{:036}", row % 10)));
+            RecordBatch::try_from_iter([("key", Arc::new(texts) as ArrayRef)]).unwrap()
+        };
+        for count in [0, 10, 10_000] {
+            let rows = keys(count);
+            let indexed = IndexedRows::new(rows.clone(), &["key".to_owned()]).unwrap();
+            assert_eq!(indexed.find(&keys(10)).unwrap().counts, [count as u32 / 10; 10]);
+            let index_bytes = indexed.size_bytes() - rows.get_array_memory_size();
+            assert!(index_bytes < 4 * count + 2_000, "{index_bytes} bytes for {count} rows");
+        }
     }
 }
