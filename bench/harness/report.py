@@ -28,7 +28,8 @@ def percentile(values: list[float], percent: int) -> float:
 
 
 def number(value: float) -> str:
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
+    """With four digits, a ratio of 1.054 does not look as if it met a floor of 1.05."""
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.4g}"
 
 
 def spread(values: list[float]) -> str:

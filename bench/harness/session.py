@@ -1,6 +1,7 @@
 """Runs the cases of a suite. Each case gets binaries and servers from the session, and gives it figures."""
 
 import shutil
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from bench.harness.weir import Run, Weir
 BASELINE = "87fd1cb7"
 # Of a rate against that of the baseline.
 NO_SLOWER = Targets(0.95, 1)
+# Of instructions or CPU time against those of the baseline.
+NO_COSTLIER = Targets(1.05, 1)
 RATE = "Records per CPU-second"
 SECONDS = "Seconds"
 PEAK = "Peak MiB"
@@ -100,7 +103,8 @@ class Session:
         try:
             with self.stack:
                 case(self)
-        except BenchError as failure:
+        except Exception as error:  # noqa: BLE001 - clients raise errors of their own, and later cases must still run
+            failure = str(error) if isinstance(error, BenchError) else traceback.format_exc()
             say(f"  FAILED: {failure}")
             del self.report.figures[earlier_count:]
             self.report.failures.append(f"{name}. {failure}")

@@ -4,8 +4,7 @@ from dataclasses import replace
 from functools import partial
 
 from bench.harness.process import BenchError, script
-from bench.harness.report import Targets
-from bench.harness.session import Session
+from bench.harness.session import NO_COSTLIER, Session
 from bench.harness.weir import INTERVAL, Weir
 from bench.suites.jobs import JOB_FILES, Job, Parameters
 
@@ -35,7 +34,7 @@ def measure(job: Job, session: Session) -> None:
         return (instructions(weir, job, large) - instructions(weir, job, small)) / (many - few)
 
     pair = per_event(session.weir()), per_event(session.baseline())
-    session.compare("Instructions per event", [pair], "baseline", Targets(1.05, 1))
+    session.compare("Instructions per event", [pair], "baseline", NO_COSTLIER)
 
 
 CASES = {name: partial(measure, job) for name, job in JOB_FILES.items()}

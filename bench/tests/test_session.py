@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from bench.harness.process import BenchError
 from bench.harness.report import Figure, Targets, percentile
-from bench.harness.session import Options, Session, selected
+from bench.harness.session import NO_COSTLIER, Options, Session, selected
 
 
 class Sessions(unittest.TestCase):
@@ -40,6 +40,15 @@ class Sessions(unittest.TestCase):
         self.assertEqual(report["failures"], ["wrong. A row is lost."])
         self.assertEqual([path.name for path in self.session.work.iterdir()], ["wrong"])
 
+    def test_the_error_of_a_client_fails_only_its_case(self) -> None:
+        def refused(session: Session) -> None:
+            raise ConnectionRefusedError
+
+        self.session.run({"refused": refused, "right": lambda session: session.record("Rate", [2])})
+        self.assertEqual([figure.case for figure in self.session.report.figures], ["right"])
+        [failure] = self.session.report.failures
+        self.assertIn("ConnectionRefusedError", failure)
+
     def test_cases_share_a_server_until_one_needs_another(self) -> None:
         events = []
 
@@ -65,6 +74,10 @@ class Figures(unittest.TestCase):
     def test_less_is_better_if_the_goal_is_below_the_floor(self) -> None:
         verdicts = [Targets(1.05, 1).verdict(value).split(" (")[0] for value in (1, 1.05, 1.06)]
         self.assertEqual(verdicts, ["goal met", "floor met", "MISSED"])
+
+    def test_a_ratio_that_misses_its_floor_narrowly_does_not_read_as_the_floor(self) -> None:
+        figure = Figure("q0", "CPU-seconds", [1.052], NO_COSTLIER, "baseline", [1])
+        self.assertIn("| 1.052 | MISSED (1.05, 1) |", figure.row())
 
     def test_a_percentile_is_one_of_the_values(self) -> None:
         values = [float(value) for value in range(200, 0, -1)]

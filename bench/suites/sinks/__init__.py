@@ -1,4 +1,4 @@
-"""Each sink against that of the baseline, by rows per CPU-second of the whole process.
+"""Each sink against that of the baseline, by the CPU time of the whole process.
 
 Keyed sinks get inserts, updates and deletes from a file of Debezium events, and the others get new rows.
 """
@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.harness.process import BenchError
-from bench.harness.session import Session
+from bench.harness.session import NO_COSTLIER, Session
 from bench.harness.weir import Run, Weir
 from bench.suites.sinks import targets
 from bench.suites.sinks.targets import KEY, Settings, Target, Totals, totals
@@ -133,7 +133,12 @@ def measure(sink: Sink, session: Session) -> None:
             raise BenchError(f"{weir.name} has written {found}, and not {given.expected}.")
         return measured
 
-    session.against_baseline(run, given.row_count, MEMORY_MIB)
+    own, other = (partial(run, weir) for weir in (session.weir(MEMORY_MIB), session.baseline(MEMORY_MIB)))
+    # A new server is slow, which would count against the side that begins.
+    own()
+    pairs = session.pairs(own, other)
+    session.compare("CPU-seconds", [(a.cpu_s, b.cpu_s) for a, b in pairs], "baseline", NO_COSTLIER)
+    session.compare_runs(pairs, given.row_count, "baseline", None)
 
 
 CASES = {name: partial(measure, sink) for name, sink in SINKS.items()}
