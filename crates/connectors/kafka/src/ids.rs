@@ -12,12 +12,11 @@ use std::collections::BTreeMap;
 use weir_connector_api::CommitContext;
 use weir_core::{Incarnation, Settings, SubtaskIndex, Value};
 
+use crate::migrate;
 use crate::options::SINK;
 
 /// The setting with the prefix.
 pub const PREFIX: &str = "transactional_id_prefix";
-/// The setting that says whether the sink goes without that prefix.
-pub const IGNORE_PREFIX: &str = "ignore_id_prefix";
 /// The setting with the prefix of the job in the checkpoint.
 pub const EARLIER_PREFIX: &str = "earlier_id_prefix";
 /// What follows the prefix.
@@ -30,8 +29,6 @@ const INCARNATION_DIGITS: usize = 32;
 pub struct IdPrefixes {
     /// That of this job.
     pub own: String,
-    /// The one that it has asked for and goes without.
-    pub ignored: Option<String>,
     /// That of the job whose savepoint it has started from, if that may differ.
     earlier: Option<String>,
 }
@@ -40,13 +37,8 @@ impl IdPrefixes {
     /// Reads them, after recording problems.
     pub fn read(settings: &Settings<'_>) -> IdPrefixes {
         let declared = SINK.on(settings);
-        let asked = declared.value::<String>(PREFIX);
-        let earlier = declared.get(EARLIER_PREFIX);
-        if declared.value::<bool>(IGNORE_PREFIX) && !asked.is_empty() {
-            IdPrefixes { own: String::new(), ignored: Some(asked), earlier }
-        } else {
-            IdPrefixes { own: asked, ignored: None, earlier }
-        }
+        let own = migrate::id_prefix(declared.value::<String>(PREFIX), settings);
+        IdPrefixes { own, earlier: declared.get(EARLIER_PREFIX) }
     }
 
     /// What all names of this job begin with.
@@ -68,16 +60,10 @@ fn beginning(prefix: &str) -> String {
 
 /// Tells a restored sink the prefix that it had `before`. Under another one it would miss the markers, and
 /// would not shut out the old job.
-///
-/// A sink that had none goes on without, unless [`IGNORE_PREFIX`] says otherwise, because its rights and
-/// MirrorMaker's exclusions are for `weir-`.
 pub fn carry_over(before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
     settings.remove(EARLIER_PREFIX);
     if before.contains_key(PREFIX) || settings.contains_key(PREFIX) {
         let earlier = IdPrefixes::read(&Settings::new("", before)).own;
-        if earlier.is_empty() && settings.contains_key(PREFIX) {
-            settings.entry(IGNORE_PREFIX.to_owned()).or_insert(Value::Bool(true));
-        }
         settings.insert(EARLIER_PREFIX.to_owned(), Value::Text(earlier));
     }
 }
@@ -117,33 +103,21 @@ mod tests {
             carry_over(before, &mut settings);
             IdPrefixes::read(&Settings::new("", &settings)).earlier
         };
-        let mut refused = with_prefix("a");
-        refused.insert(IGNORE_PREFIX.to_owned(), Value::Bool(true));
         assert_eq!(earlier(&BTreeMap::new(), BTreeMap::new()), None);
         assert_eq!(earlier(&BTreeMap::new(), with_prefix("b")).as_deref(), Some(""));
         assert_eq!(earlier(&with_prefix("a"), BTreeMap::new()).as_deref(), Some("a"));
-        assert_eq!(earlier(&refused, with_prefix("a")).as_deref(), Some(""));
     }
 
     #[test]
-    fn restored_sink_that_had_no_prefix_gets_one_only_on_request() {
-        let prefixed = BTreeMap::from([(PREFIX.to_owned(), Value::from("team"))]);
-        let restored = |before: &BTreeMap<String, Value>, given: &BTreeMap<String, Value>| {
-            let mut settings = given.clone();
-            carry_over(before, &mut settings);
-            settings
-        };
-        let beginning =
-            |settings: &BTreeMap<String, Value>| IdPrefixes::read(&Settings::new("", settings)).beginning();
-        let kept = restored(&BTreeMap::new(), &prefixed);
-        assert_eq!(beginning(&kept), "weir-");
-        assert_eq!(beginning(&restored(&kept, &prefixed)), "weir-", "also at the next restore");
+    fn stored_job_keeps_its_names_and_its_successor_finds_them() {
+        let read = |settings: &BTreeMap<String, Value>| IdPrefixes::read(&Settings::new("", settings));
+        let mut planned = BTreeMap::from([(PREFIX.to_owned(), Value::from("team"))]);
+        let mut stored = planned.clone();
+        stored.insert(migrate::IGNORE_PREFIX.to_owned(), Value::Bool(true));
+        assert_eq!(read(&stored).beginning(), "weir-");
 
-        let mut insisting = prefixed.clone();
-        insisting.insert(IGNORE_PREFIX.to_owned(), Value::Bool(false));
-        let switched = restored(&kept, &insisting);
-        assert_eq!(beginning(&switched), "team-weir-");
-        assert_eq!(switched[EARLIER_PREFIX], Value::from(""));
-        assert_eq!(beginning(&restored(&switched, &prefixed)), "team-weir-");
+        carry_over(&stored, &mut planned);
+        assert_eq!(read(&planned).beginning(), "team-weir-");
+        assert_eq!(read(&planned).earlier.as_deref(), Some(""));
     }
 }

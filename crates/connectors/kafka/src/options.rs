@@ -105,10 +105,9 @@ const WRITING: &[Setting] = &[
     )
     .sql("sink.transactional-id-prefix"),
     setting(
-        ids::IGNORE_PREFIX,
+        crate::migrate::IGNORE_PREFIX,
         Boolean,
-        "Whether the sink goes without that prefix. By default it does if it is restored from a job without \
-         one.",
+        "In jobs that Weir 0.3 has stored: the sink goes without that prefix.",
     ),
     setting(ids::EARLIER_PREFIX, Text, "Set at a restore: the prefix of the job in the checkpoint."),
     setting(

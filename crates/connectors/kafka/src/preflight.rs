@@ -49,8 +49,7 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
         if found.replicas.has_internal { Ok(found) } else { topic(&asked) }
     })
     .await?;
-    let mut risks = Vec::from_iter(ignored_prefix(settings));
-    risks.extend(check_creation(settings, &found).await?);
+    let mut risks = Vec::from_iter(check_creation(settings, &found).await?);
     let replicas = found.replicas;
     risks.extend(replicas.risks(settings));
     if let Some(least) = replicas.least {
@@ -75,17 +74,6 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
         }
     }
     Ok(risks)
-}
-
-fn ignored_prefix(settings: &SinkSettings) -> Option<String> {
-    let prefix =
-        settings.id_prefixes.ignored.as_ref().filter(|_| settings.delivery == Delivery::ExactlyOnce)?;
-    Some(format!(
-        "the transactional ids and groups of this job begin with 'weir-', as in the job that it is restored \
-         from. To use the prefix '{prefix}', grant WRITE on such ids and READ on such groups, exclude the \
-         groups from MirrorMaker, and set 'ignore_id_prefix' ('weir.sink.ignore_id_prefix') to false; \
-         otherwise leave the prefix out"
-    ))
 }
 
 /// The warning for a topic that the brokers will create.
@@ -249,16 +237,10 @@ fn try_transaction(settings: &SinkSettings, topic: &FoundTopic) -> Result<()> {
     transact().map_err(|mut error| {
         // A refusal that is permanent is about a setting, and names it.
         if error.code == REFUSED && error.retry != RetryHint::GiveUp {
-            let alternative = match &settings.id_prefixes.ignored {
-                Some(prefix) => format!(
-                    "'ignore_id_prefix' ('weir.sink.ignore_id_prefix') set to false, so that it uses its \
-                     prefix '{prefix}'"
-                ),
-                None => "another 'transactional_id_prefix' ('sink.transactional-id-prefix')".to_owned(),
-            };
             error.message += &format!(
                 "; the sink needs WRITE on transactional ids and READ on groups that begin with \
-                 '{beginning}', or {alternative}"
+                 '{beginning}', or another 'transactional_id_prefix' ('sink.transactional-id-prefix'); \
+                 without a prefix they begin with 'weir-'"
             );
         }
         error

@@ -33,7 +33,6 @@ use weir_connector_spec::texts;
 use weir_core::Settings;
 use weir_formats::messages::WriteFormat;
 
-use crate::ids;
 use crate::options::SOURCE;
 use crate::preflight;
 use crate::publish::{KafkaCommitter, PlainCommitter};
@@ -94,12 +93,6 @@ impl Sink for SinkSettings {
 
     async fn preflight(self: Box<Self>, _input: &Schema) -> Result<Vec<String>> {
         preflight::sink(&self).await
-    }
-
-    /// Repeats what a restore has set, because a named job keeps only what is returned here.
-    async fn settings_at_submission(self: Box<Self>, given: &SettingsMap) -> Result<SettingsMap> {
-        let kept = given.get_key_value(ids::IGNORE_PREFIX);
-        Ok(SettingsMap::from_iter(kept.map(|(name, value)| (name.clone(), value.clone()))))
     }
 
     async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -383,53 +383,46 @@ fn h8_missing_rights_are_named_at_submission() {
         let error = KafkaSource.configured(&source(&broker, "unread", &[])).enumerate(1).await;
         let error = error.expect_err("a right is missing");
         assert_eq!(error.message, "the right READ on the topic 'unread' is missing");
-        broker.allow_only("GROUP", "team-weir-preflight", &["DESCRIBE"]);
-        let mut prefixed = settings(&broker, "open", &[(ids::PREFIX, "team".into())]);
-        let error = KafkaSink
-            .configured(&prefixed)
-            .preflight(&arrow_schema::Schema::empty())
-            .await
-            .expect_err("it has no rights under its prefix");
-        assert!(error.message.contains("groups that begin with 'team-weir-'"), "{error}");
-        prefixed.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(true));
-        let risks = KafkaSink
-            .configured(&prefixed)
-            .preflight(&arrow_schema::Schema::empty())
-            .await
-            .expect("it has rights without the prefix");
-        assert!(risks[0].contains("groups of this job begin with 'weir-'"), "{risks:?}");
-        broker.allow_only("GROUP", "weir-preflight", &["DESCRIBE"]);
-        preflight(&broker, "open", &[(ids::PREFIX, "other".into())]).await.expect("it needs only its own");
-        let error = preflight(&broker, "open", &[]).await.expect_err("markers cannot be written");
-        assert!(error.message.contains("groups that begin with 'weir-'"), "{error}");
-        assert_eq!(error.code, "kafka-refused", "{error}");
-        refused_sink_publishes_when_it_uses_its_prefix(&broker).await;
+        refused_sink_publishes_each_row_once_under_another_prefix(&broker).await;
     });
 }
 
-/// Follows the advice for a restored sink that has rights only under its prefix.
-async fn refused_sink_publishes_when_it_uses_its_prefix(broker: &KafkaBroker) {
-    let before = settings(broker, "open", &[]);
-    let mut restored = settings(broker, "open", &[(ids::PREFIX, "other".into())]);
-    ids::carry_over(&before, &mut restored);
-    let error = KafkaSink
-        .configured(&restored)
-        .preflight(&arrow_schema::Schema::empty())
-        .await
-        .expect_err("it goes without its prefix");
-    assert!(error.message.contains("('weir.sink.ignore_id_prefix') set to false"), "{error}");
+/// Follows the advice for a restored sink that has no rights under its prefix, and for one that needs a
+/// prefix.
+async fn refused_sink_publishes_each_row_once_under_another_prefix(broker: &KafkaBroker) {
+    let before = settings(broker, "open", &[("slots", Value::Integer(1))]);
+    let mut old = SinkHarness::open(&KafkaSink, before.clone(), 1).await;
+    old.write(0, vec![1, 2, 3]).await;
+    let savepoint = old.savepoint().await;
+    let restored = |prefix: Option<&str>| {
+        let mut map = before.clone();
+        map.extend(prefix.map(|prefix| (ids::PREFIX.to_owned(), Value::from(prefix))));
+        ids::carry_over(&before, &mut map);
+        map
+    };
+    let number = |(_, value): &(String, String)| {
+        let row: serde_json::Value = serde_json::from_str(value).expect("JSON");
+        row["n"].as_i64().expect("a number")
+    };
+    let input = arrow_schema::Schema::empty();
+    for (beginning, refused, advised, job, row) in [
+        ("team-weir-", restored(Some("team")), restored(None), 0xdd, 4),
+        ("weir-", restored(None), restored(Some("other")), 0xde, 5),
+    ] {
+        broker.allow_only("GROUP", &format!("{beginning}preflight"), &["DESCRIBE"]);
+        let error = KafkaSink.configured(&refused).preflight(&input).await.expect_err("it has no rights");
+        let advice = format!("groups that begin with '{beginning}', or another 'transactional_id_prefix'");
+        assert!(error.message.contains(&advice), "{error}");
+        assert_eq!(error.code, "kafka-refused", "{error}");
 
-    restored.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(false));
-    ids::carry_over(&before, &mut restored);
-    KafkaSink
-        .configured(&restored)
-        .preflight(&arrow_schema::Schema::empty())
-        .await
-        .expect("it uses its prefix");
-    let mut harness = SinkHarness::open(&KafkaSink, restored, 1).await;
-    harness.write(0, vec![1, 2, 3]).await;
-    harness.end(false).await;
-    assert_eq!(broker.settled("open", 1)[&0].len(), 3);
+        KafkaSink.configured(&advised).preflight(&input).await.expect("it has rights");
+        let mut new = SinkHarness::begin_with(&KafkaSink, advised, (&savepoint, job)).await;
+        new.write(0, vec![row]).await;
+        new.end(false).await;
+        let mut published: Vec<i64> = broker.settled("open", 1)[&0].iter().map(number).collect();
+        published.sort_unstable();
+        assert_eq!(published, Vec::from_iter(1..=row));
+    }
 }
 
 #[test]
@@ -482,7 +475,6 @@ fn job_with_another_prefix_finds_what_its_savepoint_has_published() {
         let savepoint = old.savepoint().await;
         let mut prefixed = before.clone();
         prefixed.insert(ids::PREFIX.to_owned(), "team".into());
-        prefixed.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(false));
         ids::carry_over(&before, &mut prefixed);
         // The first job publishes the output of the savepoint, and the second must not repeat it.
         for (job, row) in [(0xdd, 4), (0xde, 5)] {
