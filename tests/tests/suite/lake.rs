@@ -173,7 +173,7 @@ fn namespace_is_the_database_unless_the_restored_job_had_none() {
     run("north.users", &["-s", &savepoint]);
     let north = format!("CREATE DATABASE north; USE north; CREATE TABLE users (n INT) WITH ({iceberg});");
     let said = fail(command(&["sql", "-e", &format!("{north} SELECT * FROM users")]));
-    assert!(said.contains("'north.users' does not exist, and"), "{said}");
+    assert!(said.contains("'north.users' does not exist: correct its name or namespace"), "{said}");
     let count = "SELECT 'counted ' || CAST(COUNT(*) AS STRING) || '.' FROM users";
     assert!(sql(&format!("{north} INSERT INTO users VALUES (1); {count}")).contains("counted 1."));
 

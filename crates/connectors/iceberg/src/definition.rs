@@ -11,9 +11,11 @@ use weir_file_store::fit::column_risks;
 
 use crate::catalog::{Catalog, METADATA_PATH_KEY, TRIES_MAX, Table};
 use crate::columns;
-use crate::default_namespace::EXACT_KEY;
 use crate::partition::{self, Partitioner, is_avro_name};
 use crate::sink_settings::SinkSettings;
+
+/// The property of a table that Weir has created under the name that its script gave it.
+pub const EXACT_KEY: &str = "weir.exact-namespace";
 
 /// The table, once it has all columns of the input. All subtasks try this at the same time.
 pub async fn establish(catalog: &Catalog, settings: &SinkSettings, input: &Fields) -> Result<Table> {

@@ -31,11 +31,11 @@ mod store;
 
 mod commit;
 mod data_file;
-mod default_namespace;
 mod definition;
 mod lost_tags;
 mod maintenance;
 mod marker;
+mod migrate;
 mod receipt;
 mod replaced_columns;
 mod retire;

@@ -10,7 +10,7 @@ use weir_connector_spec::{
 use weir_core::Value;
 use weir_formats::parquet::TableTypes;
 
-use crate::{access_options, source_options, write_options};
+use crate::{access_options, migrate, source_options, write_options};
 
 /// The namespace of a table that names none.
 pub const DEFAULT_DATABASE: &str = "default_database";
@@ -134,11 +134,7 @@ impl TableRules for IcebergTables {
     }
 
     fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
-        // A job goes on with the table that it had, unless an option names another.
-        let had_default = before.get("database").is_none_or(|name| name.as_text() == Some(DEFAULT_DATABASE));
-        if had_default && settings.remove(IMPLIED_DATABASE) == Some(Value::Bool(true)) {
-            settings.remove("database");
-        }
+        migrate::keep_default_namespace(before, settings);
     }
 }
 

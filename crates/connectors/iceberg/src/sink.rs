@@ -24,7 +24,7 @@ use crate::options::SOURCE;
 use crate::sink_settings::{SinkSettings, written_fields};
 use crate::store::Store;
 use crate::writer::IcebergWriter;
-use crate::{default_namespace, definition, file_directories, maintenance};
+use crate::{definition, file_directories, maintenance, migrate};
 
 /// Makes sinks that write Iceberg tables.
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl Sink for ConfiguredIcebergSink {
         }
         let name = &settings.access.name;
         let Some(table) = table else {
-            default_namespace::check_creation(&settings.access).await?;
+            migrate::check_creation(&settings.access).await?;
             for property in DIRECTORY_KEYS {
                 if property == METADATA_PATH_KEY && settings.has_unused_metadata_path() {
                     risks.push(format!("{property}: {UNUSED_METADATA_PATH}"));

@@ -19,8 +19,8 @@ use weir_s3::S3Environment;
 
 use crate::catalog::{Catalog, Table};
 use crate::cursor::{ALL_FILES, Cursor, Position, Share};
-use crate::default_namespace;
 use crate::error::{SNAPSHOT_LOST, restore, save};
+use crate::migrate;
 use crate::route::{Increments, Route, Stage};
 use crate::scan::Pin;
 use crate::source_settings::{SourceSettings, Start, TABLE_SCAN};
@@ -82,7 +82,7 @@ impl ConfiguredIcebergSource {
         let Some(first) = splits.first() else { return Ok(VecDeque::new()) };
         let (share, access) = (restore::<Share>(&first.description)?, &self.settings.access);
         let catalog = Catalog::connect(access).await?;
-        let table = match default_namespace::load(access).await?.filter(|of| share.pin.check(of).is_ok()) {
+        let table = match migrate::table_of_splits(access, &share.pin).await? {
             Some(pinned) => pinned,
             None => catalog.load().await?.ok_or_else(|| access.name.lost("was dropped or renamed"))?,
         };
@@ -147,13 +147,8 @@ impl Source for ConfiguredIcebergSource {
                 // Its sink creates it.
                 return Ok(Vec::new());
             }
-            let reason = match default_namespace::hint(&settings.access).await? {
-                Some(hint) => format!("does not exist, and {hint}"),
-                None => {
-                    "does not exist: correct its name or namespace, or first start the job that creates it"
-                        .to_owned()
-                }
-            };
+            let reason =
+                "does not exist: correct its name or namespace, or first start the job that creates it";
             return Err(settings.access.name.refused(reason));
         };
         let pin = Pin::choose(&table, &settings.choice)?;
