@@ -13,7 +13,7 @@ use weir_testkit::S3Server;
 use weir_testkit::s3_server::BUCKET;
 use weir_tests::client::output_of;
 use weir_tests::{
-    Cluster, TIMEOUT, assert_same, command, defining, files_below, root, sorted_lines, succeed,
+    Cluster, TIMEOUT, assert_same, command, defining, fail, files_below, root, sorted_lines, succeed,
 };
 
 /// Counts bids per auction and second for ever, into files.
@@ -85,6 +85,44 @@ fn files_in_a_bucket_survive_kills() {
         );
         assert_eq!(open_uploads(&server), Vec::<PathBuf>::new());
     }
+}
+
+#[test]
+fn partitioned_table_beside_flat_files_is_refused_and_each_remedy_writes_its_rows() {
+    let server = server();
+    let insert = |directory: &str, option: &str, row: &str| {
+        let script = format!(
+            "SET 's3.endpoint' = 'http://{}'; SET 's3.path-style-access' = 'true';
+             CREATE TABLE t (n INT, k INT) PARTITIONED BY (k)
+             WITH ('connector' = 'filesystem', 'format' = 'csv',
+                   'path' = 's3://{BUCKET}/{directory}'{option});
+             INSERT INTO t VALUES ({row})",
+            server.address()
+        );
+        command(&["sql", "-p", "1", "-e", &script])
+    };
+    // Each row, after the directory of its part.
+    let rows = |directory: &str| {
+        let mut rows = Vec::new();
+        for file in files_below(&server.file(directory)) {
+            let key = file.strip_prefix(server.file("")).expect("it is an object").display().to_string();
+            let Some((place, _)) = key.split_once("/part-") else { continue };
+            let text = std::fs::read_to_string(&file).expect("reads");
+            rows.extend(text.lines().map(|row| format!("{place}: {row}")));
+        }
+        rows.sort_unstable();
+        rows
+    };
+    let flat = ", 'sink.partition-directories' = 'false'";
+    succeed(insert("old", flat, "1, 7"));
+    let said = fail(insert("old", "", "2, 8"));
+    let advice = "set 'sink.partition-directories' = 'false'; for directories, write to a new path";
+    assert!(said.contains(advice), "{said}");
+
+    succeed(insert("old", flat, "2, 8"));
+    succeed(insert("new", "", "2, 8"));
+    assert_eq!(rows("old"), ["old: 1,7", "old: 2,8"]);
+    assert_eq!(rows("new"), ["new/k=8: 2"]);
 }
 
 /// Runs the endless job, kills a worker under it, cancels it at once, and gives its visible files.
