@@ -308,7 +308,23 @@ operators:
     for (const box of await dialog().getByLabel("Apply it, although").all()) await box.check();
     await press("Rewind", dialog());
     await writes("1,2,3,3");
+  });
+
+  it("stays on the page that the user has opened while a job was being deleted", async () => {
+    const [hasLeft, isDeletion] = [Promise.withResolvers(), (url) => url.searchParams.has("purge")];
+    await page.route(isDeletion, (route) => hasLeft.promise.then(() => route.continue()));
     await order("Delete", "Delete job");
+    await open("/catalog");
+    await see("The cluster keeps no tables");
+    const answer = page.waitForResponse((response) => response.request().method() === "DELETE");
+    hasLeft.resolve();
+    await (await answer).finished();
+    await page.unroute(isDeletion);
+    await check("empty-catalog");
+    assert.equal(new URL(page.url()).hash, "#/catalog");
+    // The next test opens the catalog anew.
+    await open("/jobs");
+    await region("Ended jobs").waitFor();
   });
 
   it("browses the catalog, and downloads a null as an empty cell", async () => {

@@ -5,6 +5,7 @@ import { useMemo, useState } from "preact/hooks";
 import { NAMED_JOBS, newKey, request, type Verdict } from "../api";
 import { Graph } from "../job/graph";
 import { Review } from "../named/review";
+import { navigateFromHere } from "../navigation";
 import { Card, Field, useTitle } from "../parts";
 import { Editor, refused, useEditor, type Locate } from "./code";
 import { JOB_FILE } from "./examples";
@@ -35,12 +36,13 @@ export function SubmitPage(): JSX.Element {
   // If the answer is lost, a second try starts no second job.
   const key = useMemo(newKey, []);
   const run = async (): Promise<void> => {
+    const navigate = navigateFromHere();
     setBusy(true);
     const file = { text: editing.text, parameters: readParameters(parameters), restore_path: restorePath.trim(), key };
     const verdict = await request<Verdict>("POST", "/api/jobs", file).catch(refused);
     editing.setVerdict(verdict);
     setBusy(false);
-    if (verdict.results.length) location.hash = `#/jobs/${verdict.results[0].job_id}`;
+    if (verdict.results.length) navigate(`#/jobs/${verdict.results[0].job_id}`);
   };
   const check: [string, object] = ["/api/check", { parameters: readParameters(parameters) }];
   const editing = useEditor({ name: "Job file", initial: JOB_FILE, language: yaml(), locate, check, run });

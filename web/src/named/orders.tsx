@@ -1,6 +1,7 @@
 // Suspends, resumes and deletes a named job.
 import type { JSX } from "preact";
 import { namedPath, request, type NamedJob } from "../api";
+import { navigateFromHere } from "../navigation";
 import { Confirm } from "../parts";
 import { hasRun } from "./status";
 
@@ -8,8 +9,9 @@ export function NamedOrders({ named }: { named: NamedJob }): JSX.Element {
   const { name, phase, state_path: state } = named;
   const order = (verb: string) => (): Promise<void> => request("POST", `${namedPath(name)}/${verb}`).then(() => {});
   const remove = async (form: FormData): Promise<void> => {
+    const navigate = navigateFromHere();
     await request("DELETE", `${namedPath(name)}?purge=${form.has("purge")}`);
-    location.hash = "#/jobs";
+    navigate("#/jobs");
   };
   const [resume, isDeleted] = [phase === "FAILED" ? "Start again" : "Resume", phase === "DELETED"];
   return (

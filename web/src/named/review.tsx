@@ -4,6 +4,7 @@ import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { NAMED_JOBS, newKey, request, revisionPath, type Applied, type Health, type JobDocument, type StateVerdict, type WayOn } from "../api";
 import { CONTROL } from "../controls";
 import { finding } from "../format";
+import { navigateFromHere } from "../navigation";
 import { Badge, Confirm, Problem, Said, Table } from "../parts";
 import { History, KeepRows, RebuildAnyway, Tick, Ways, type Choices, type Choosing } from "./choices";
 import { Differences } from "./text";
@@ -142,6 +143,7 @@ export function Review({ label, title, confirm, isOffered, done, children, ...or
   const [passed, pass] = useState<Passed | null>(null);
   const act = async (): Promise<void> => {
     if (!passed) return;
+    const navigate = navigateFromHere();
     // The leader cannot refuse an outdated rollback or first revision, which have no base.
     if (order.path !== NAMED_JOBS || !passed.newest) {
       const again = await request<Applied>("POST", order.path, { ...passed.body, dry_run: true });
@@ -150,7 +152,7 @@ export function Review({ label, title, confirm, isOffered, done, children, ...or
     const answer = await request<Applied>("POST", order.path, passed.body);
     if (!answer.job || !["APPLIED", "UNCHANGED"].includes(answer.outcome)) throw new Error(headline(answer, order));
     done?.();
-    if (order.after) location.hash = `#/jobs/${answer.job.name}/revisions`;
+    if (order.after) navigate(`#/jobs/${answer.job.name}/revisions`);
   };
   return <Confirm isOffered={isOffered} label={label} title={title} confirm={confirm} isWide isReady={passed !== null} act={act}>{children}<DryRun {...order} pass={pass} /></Confirm>;
 }
