@@ -31,7 +31,7 @@ use weir_graph::state_change::StateBounds;
 use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_proto::{convert, v1};
 
-pub(crate) use self::migrate::{has_old_steps, in_form_of};
+pub(crate) use self::migrate::{advise_rollback, in_form_of, keep_old_steps};
 pub(crate) use self::moved::keep_old_uid;
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output, taken_sessions};
@@ -183,7 +183,7 @@ pub(crate) async fn examine(
     let mut step_risks = Vec::new();
     if let Some(manifest) = manifest {
         let mut graph = job.graph.clone();
-        carried::keep_derived_ttl(&mut graph, manifest);
+        migrate::keep_derived_ttl(&mut graph, manifest);
         if keeps_steps {
             step_risks = keep_stored_steps(&mut graph, manifest, &context.registry)?;
         }

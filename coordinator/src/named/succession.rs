@@ -9,7 +9,6 @@ use weir_checkpoint::{CheckpointError, Manifest, layout, read_manifest};
 use weir_connector_api::sink::REQUESTS_TABLE;
 use weir_core::error::report;
 use weir_core::{Problem, RetryHint};
-use weir_graph::config::KEEP_STEPS;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::NEW_UID;
 use weir_graph::{JobPlan, PlannedOperator};
@@ -20,9 +19,9 @@ use crate::checkpoint::complete::committables;
 use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::submit::{
-    Judgement, Occasion, PreparedJob, RestorePoint, RestoreRequest, adapted, discarded_uid, examine,
-    has_old_steps, keep_old_uid, keep_stored_steps, owner_of, store_keys, take_keep_steps, whole_job,
-    with_functions,
+    Judgement, Occasion, PreparedJob, RestorePoint, RestoreRequest, adapted, advise_rollback, discarded_uid,
+    examine, keep_old_steps, keep_old_uid, keep_stored_steps, owner_of, store_keys, take_keep_steps,
+    whole_job, with_functions,
 };
 use crate::meta::Origin;
 use crate::named_book::{Book, Revision, Source};
@@ -238,7 +237,7 @@ fn occasion(book: &Book, revision: &Revision) -> Occasion {
     }
 }
 
-/// Writes the steps of its state into the graph of a new revision that sets [`KEEP_STEPS`], unless it is
+/// Writes the steps of its state into the graph of a new revision that asks for them, unless it is
 /// rebuilt. Returns the warning of that.
 pub(crate) async fn keep_steps_if_asked(
     book: &Book,
@@ -257,14 +256,6 @@ pub(crate) async fn keep_steps_if_asked(
     // The models of a savepoint's job must move into this job's directory.
     *graph = with_functions(graph.clone(), context).await?;
     Ok(risks)
-}
-
-/// Weir 0.3 stored revisions with its own plan, and ran them with the steps of 0.2 that their state had.
-/// Nobody has ordered a change of such a revision, so it goes on with those steps. Returns whether that
-/// changes the graph.
-fn keep_old_steps(graph: &mut v1::JobGraph, manifest: &Manifest) -> bool {
-    let stored = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
-    has_old_steps(&stored, graph) && graph.config.insert(KEEP_STEPS.to_owned(), "true".to_owned()).is_none()
 }
 
 /// Judges the state, and drops what does not fit as far as the user has named it.
@@ -355,6 +346,9 @@ fn settle(judgement: &mut Judgement, origin: &Origin, consent: Consent<'_>) {
     }
 
     for problem in problems.iter_mut() {
+        if consent.is_rollback {
+            advise_rollback(problem);
+        }
         let own = format!("start it empty with --discard {}", owner_of(&problem.operator));
         let reason = problem.reason.replace(&format!("{NEW_UID} and pass {ALLOW}"), &own);
         problem.reason = reason.replace(ALLOW, "--discard for each step that they had");

@@ -8,7 +8,6 @@ use weir_connector_api::Registry;
 use weir_connector_spec::Connectors;
 use weir_connector_spec::time_zone::{LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED};
 use weir_core::{Problem, Value};
-use weir_graph::config::{DERIVED_TTL, ENABLED, inherits_derived_ttl};
 use weir_proto::{convert, v1};
 use weir_sql::COMPARED_COLUMNS;
 
@@ -36,16 +35,6 @@ pub(super) fn with_earlier_defaults(
     keep_padding(&mut graph, &earlier);
     risks.extend(keep_utc(&mut graph, &earlier, registry.connectors()));
     graph
-}
-
-/// A `changelog` can neither drop its rows nor get them back, so a job that has not chosen goes on as it ran.
-pub(super) fn keep_derived_ttl(graph: &mut v1::JobGraph, manifest: &Manifest) {
-    let earlier = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
-    if inherits_derived_ttl(graph.config.get(DERIVED_TTL).map(String::as_str))
-        && earlier.config.get(DERIVED_TTL).is_some_and(|value| value.eq_ignore_ascii_case(ENABLED))
-    {
-        graph.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
-    }
 }
 
 /// Each table trims the `char(n)` columns that it trimmed before, whatever the query compares now: a

@@ -4,7 +4,7 @@ use prost::Message;
 use weir_checkpoint::Manifest;
 use weir_core::{Problem, Value, data_type};
 use weir_graph::PlannedOperator;
-use weir_graph::config::KEEP_STEPS;
+use weir_graph::config::{DERIVED_TTL, ENABLED, KEEP_STEPS, inherits_derived_ttl};
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::Verdict;
 use weir_proto::{convert, v1};
@@ -17,6 +17,9 @@ use super::{PreparedJob, whole_job};
 const EARLIER_PLAN: &str = "earlier_plan";
 /// The settings in which the sinks of 0.2 have their keys.
 const KEYS_OF_SINKS: [&str; 5] = ["key", "table_key", "upsert_key", "primary_key", "commands"];
+/// Why today's plan of a script cannot take the state of old steps.
+const OLD_STATE: &str = "the checkpoint has times with all their microseconds, or the rounded sums of a \
+                         variance, as Weir 0.2 planned them";
 
 /// The graph in today's form.
 pub(super) fn upgraded(mut graph: v1::JobGraph) -> v1::JobGraph {
@@ -37,8 +40,27 @@ pub(crate) fn in_form_of(stored: &v1::JobGraph, mut graph: v1::JobGraph) -> v1::
     graph
 }
 
+/// Weir 0.2 derived TTLs by default, and only the checkpoints of its named jobs say so, not their revisions.
+/// A `changelog` can neither drop its rows nor get them back, so a job that has not chosen goes on as it ran.
+pub(super) fn keep_derived_ttl(graph: &mut v1::JobGraph, manifest: &Manifest) {
+    let earlier = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
+    if inherits_derived_ttl(graph.config.get(DERIVED_TTL).map(String::as_str))
+        && earlier.config.get(DERIVED_TTL).is_some_and(|value| value.eq_ignore_ascii_case(ENABLED))
+    {
+        graph.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
+    }
+}
+
+/// Weir 0.3 stored revisions with its own plan, and ran them with the steps of 0.2 that their state had.
+/// Nobody has ordered a change of such a revision, so it goes on with those steps. Returns whether that
+/// changes the graph.
+pub(crate) fn keep_old_steps(graph: &mut v1::JobGraph, manifest: &Manifest) -> bool {
+    let stored = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
+    has_old_steps(&stored, graph) && graph.config.insert(KEEP_STEPS.to_owned(), "true".to_owned()).is_none()
+}
+
 /// Whether `stored` has steps that SQL planned up to 0.2, and `graph` has their successors.
-pub(crate) fn has_old_steps(stored: &v1::JobGraph, graph: &v1::JobGraph) -> bool {
+fn has_old_steps(stored: &v1::JobGraph, graph: &v1::JobGraph) -> bool {
     let has_rounded_sums = calls(stored, "_variance(") && !calls(stored, "sql_spread(");
     cuts_whole_times(stored, graph) || has_rounded_sums && calls(graph, "sql_spread(")
 }
@@ -83,13 +105,25 @@ pub(super) fn problems_of_old_steps(
     }
     if !problems.is_empty() || verdicts.iter().any(|verdict| !verdict.problems.is_empty()) {
         let reason = format!(
-            "the checkpoint has times with all their microseconds, or the rounded sums of a variance, as \
-             Weir 0.2 planned them: rebuild the job or start it without state. To go on with this state and \
-             the steps that wrote it, set '{KEEP_STEPS}' to 'true'"
+            "{OLD_STATE}: rebuild the job or start it without state. To go on with this state and the steps \
+             that wrote it, set '{KEEP_STEPS}' to 'true'"
         );
-        problems.extend(whole_job("", reason));
+        problems.extend(whole_job(KEEP_STEPS, reason));
     }
     problems
+}
+
+/// Gives the refusal of [`problems_of_old_steps`] remedies for a rollback, which can set no key. To keep the
+/// steps unasked would be wrong: they are those of the revision that the user wants to leave.
+pub(crate) fn advise_rollback(problem: &mut Problem) {
+    if problem.field == KEEP_STEPS {
+        problem.field.clear();
+        problem.reason = format!(
+            "{OLD_STATE}: roll back with --rebuild, or apply the script of that revision with --fresh. To \
+             take back only its options, and keep the present queries and state, apply that script with \
+             '{KEEP_STEPS}' set to 'true'"
+        );
+    }
 }
 
 /// The setting by which a sink has this column in its key. Only a stored graph has the keys that a
