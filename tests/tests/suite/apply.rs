@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of tests")]
 
 mod advice;
+mod feature_level;
 mod keep_steps;
 mod probation;
 mod rebuild;
