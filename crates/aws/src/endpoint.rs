@@ -75,7 +75,7 @@ impl Endpoint {
         request: &Request,
         body: Bytes,
     ) -> Result<HeaderMap, AwsError> {
-        // The signer panics at what cannot be a header.
+        // The signer would not say which value cannot be a header.
         let mut shown = keys.token.iter().chain([&keys.key_id]).flat_map(|text| text.bytes());
         if !shown.all(|byte| byte.is_ascii_graphic()) {
             return Err(AwsError::new(
@@ -87,7 +87,8 @@ impl Endpoint {
         *signed.method_mut() = request.method().clone();
         *signed.uri_mut() = request.url().as_str().parse().map_err(|_| self.unrequestable())?;
         *signed.headers_mut() = request.headers().clone();
-        AwsAuthorizer::new(keys, &self.service, &self.region).authorize(&mut signed, None);
+        let signer = AwsAuthorizer::new(keys, &self.service, &self.region);
+        signer.try_authorize(&mut signed, None).map_err(|_| self.unrequestable())?;
         Ok(signed.into_parts().0.headers)
     }
 

@@ -7,7 +7,7 @@ mod proxy;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, Url};
@@ -132,10 +132,22 @@ impl Builder {
     ///
     /// **Errors**: a sentence; TLS cannot be set up.
     pub fn unguarded(self) -> Result<Client, String> {
-        let client = self.authorities.into_iter().fold(self.client, ClientBuilder::add_root_certificate);
-        let client = client.tls_built_in_root_certs(self.trusts_system).build();
-        client.map_err(|error| format!("TLS cannot be set up: {}", report(&error)))
+        // The library refuses to merge two empty lists, though plain HTTP needs no authority.
+        let client = match self.trusts_system && (!self.authorities.is_empty() || system_has_authorities()) {
+            true => self.client.tls_certs_merge(self.authorities),
+            false => self.client.tls_certs_only(self.authorities),
+        };
+        client.build().map_err(|error| format!("TLS cannot be set up: {}", report(&error)))
     }
+}
+
+/// Only a yes is remembered, so that certificates which are installed later need no restart.
+fn system_has_authorities() -> bool {
+    static FOUND: OnceLock<()> = OnceLock::new();
+    if FOUND.get().is_none() && Client::builder().no_proxy().build().is_ok() {
+        FOUND.get_or_init(|| ());
+    }
+    FOUND.get().is_some()
 }
 
 /// The certificates in `pem`; `None` if it has none, or a damaged one.

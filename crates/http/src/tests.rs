@@ -7,6 +7,7 @@ use reqwest::Method;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -56,11 +57,12 @@ impl Server {
         let certificate = |name| CertificateDer::from_pem_slice(&self.file(name)).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca")).unwrap();
-        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-        let clients = WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build().unwrap();
+        let provider = Arc::new(default_provider());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+        let clients = clients.allow_unauthenticated().build().unwrap();
         let key = PrivateKeyDer::from_pem_slice(&self.file("key")).unwrap();
-        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-        let config = ServerConfig::builder().with_client_cert_verifier(clients);
+        let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = config.unwrap().with_client_cert_verifier(clients);
         Arc::new(config.with_single_cert(vec![certificate("cert")], key).unwrap()).into()
     }
 
@@ -128,6 +130,18 @@ async fn private_authority_is_trusted_only_where_it_is_named() {
     ] {
         has(&server.get(builder, LOOPBACK, url).await, &[expected]);
     }
+}
+
+/// Runs two other tests in a process of their own, since the environment names the system's authorities.
+#[test]
+fn machine_without_authorities_has_plain_http_and_private_ones() {
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["private_authority_is_trusted_only", "redirect_is_followed_only"])
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env_remove("SSL_CERT_DIR")
+        .output()
+        .unwrap();
+    has(&String::from_utf8_lossy(&output.stdout), &["ok. 2 passed"]);
 }
 
 #[tokio::test]

@@ -27,6 +27,7 @@ use weir_core::buckets::{AZURE_ENDPOINT, GS_ENDPOINT};
 use weir_core::residency::{self, Destination, Endpoint};
 
 pub use self::google::ObjectMover;
+use self::store::CloudStore;
 use crate::address::{Cloud, parts};
 use crate::client::is_loopback;
 use crate::transport::Transport;
@@ -58,7 +59,8 @@ pub fn connect(url: &str, access: Access<'_>, limits: &RequestLimits) -> Result<
     let (cloud, bucket, _) = parts(url)?;
     let Some(server) = Server::of(cloud, bucket, access)? else {
         let s3 = Arc::new(crate::client(url, bucket, access, limits)?);
-        return Ok(BucketClient { store: Arc::<AmazonS3>::clone(&s3), s3: Some(s3), mover: None });
+        let store = CloudStore { client: Arc::<AmazonS3>::clone(&s3), deletions: None };
+        return Ok(BucketClient { store: Arc::new(store), s3: Some(s3), mover: None });
     };
     residency::check(&server.destination(cloud, bucket)).map_err(|reason| S3Error::new(url, reason))?;
     let checked = guard(access.1)?.check_number(&server.host);

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
-use object_store::{ClientOptions, CredentialProvider, RetryConfig, StaticCredentialProvider};
+use object_store::{CredentialProvider, RetryConfig, StaticCredentialProvider};
 use parking_lot::Mutex;
 use weir_core::error::report;
 
-use crate::S3Environment;
 use crate::profile::{self, CREDENTIALS_FILE, OWN_PROFILE, PROFILE, Profile};
 use crate::region::{REGION_DEFAULT, is_region};
 use crate::transport::Transport;
+use crate::{RequestLimits, S3Environment};
 
 const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
@@ -149,7 +149,7 @@ pub(crate) fn sts_url(environment: &S3Environment, region: &str) -> String {
     environment.get(STS_ENDPOINT).map_or_else(|| format!("https://sts.{region}.{domain}"), str::to_owned)
 }
 
-/// Refuses keys at which the signer would panic, since they cannot be part of a header.
+/// Refuses keys that cannot be part of a header, with a better reason than the signer gives.
 pub(crate) fn checked_keys(id: &str, secret: &str, token: Option<&str>) -> Result<AwsCredential, String> {
     if id.is_empty() || secret.is_empty() {
         return Err("the key's id or secret is empty".to_owned());
@@ -205,19 +205,20 @@ pub(crate) fn metadata_service(environment: &S3Environment) -> Result<&str, Stri
 /// The credentials of the machine's role. Sends no request yet.
 pub(crate) fn of_machine(address: &str) -> Result<AwsCredentialProvider, String> {
     // With the limits of a bucket's client, a machine without the service would be asked for minutes.
+    let limits = RequestLimits {
+        call_deadline: METADATA_TIMEOUT,
+        request_timeout: METADATA_TIMEOUT,
+        connect_timeout: Duration::from_secs(1),
+        requests_in_flight_max: 1,
+    };
     let client = AmazonS3Builder::new()
         .with_bucket_name("unused")
         .with_metadata_endpoint(address)
         .with_retry(RetryConfig { max_retries: 2, retry_timeout: METADATA_TIMEOUT, ..RetryConfig::default() })
-        .with_client_options(without_proxy(ClientOptions::new().with_timeout(METADATA_TIMEOUT)))
+        // A proxy would answer with its own role.
+        .with_http_connector(Transport::new(&limits, false))
         .build();
     Ok(Arc::clone(client.map_err(|error| report(&error))?.credentials()))
-}
-
-/// The client uses a proxy from the environment for every host, even for this machine. Setting another proxy
-/// disables that, and excluding every host disables the other one.
-fn without_proxy(transport: ClientOptions) -> ClientOptions {
-    transport.with_proxy_url("http://127.0.0.1:0").with_proxy_excludes("*,0.0.0.0/0,::/0")
 }
 
 /// The error of a provider that has no keys for this reason.

@@ -111,7 +111,8 @@ impl RegionFinder {
         // The keys may have been renewed since the first signature.
         request.headers_mut().remove(TOKEN_HEADER);
         let digest = request.headers().get("x-amz-content-sha256").and_then(hex::decode);
-        AwsAuthorizer::new(&keys, "s3", region).authorize(&mut request, digest.as_deref());
+        let signed = AwsAuthorizer::new(&keys, "s3", region).try_authorize(&mut request, digest.as_deref());
+        signed.map_err(|error| HttpError::new(HttpErrorKind::InvalidRequest, error))?;
         self.http.execute(request).await
     }
 }

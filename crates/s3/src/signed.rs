@@ -73,7 +73,8 @@ impl SignedRequests {
         *request.uri_mut() = url.parse().map_err(unanswered("the address is no URL"))?;
         let credential = self.store.credentials().get_credential().await;
         let credential = credential.map_err(unanswered("there are no credentials"))?;
-        AwsAuthorizer::new(&credential, "s3", &self.region).authorize(&mut request, None);
+        let signed = AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None);
+        signed.map_err(unanswered("the request cannot be signed"))?;
         let answer = self.http.execute(request).await.map_err(unanswered("no answer"))?;
         let status = answer.status();
         let body = answer.into_body().bytes().await.map_err(unanswered("the answer broke off"))?;

@@ -1,5 +1,5 @@
 //! A store in a directory: durable and atomic on any file system with hard links. It uses `std::fs` on
-//! tokio's blocking threads, because the file store of `object_store` does not sync files.
+//! tokio's blocking threads, because the file store of `object_store` hides its unfinished files from sweeps.
 //!
 //! A put writes an unfinished file in the same directory, syncs it, links it to the final name (which fails
 //! when the name exists), unlinks the unfinished name and syncs the directories. A reader sees a whole object

@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use weir_connector_api::Result;
@@ -185,8 +186,9 @@ async fn untrusted_certificate_is_a_refusal_at_once() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../testdata/tls");
     let certificate = CertificateDer::from_pem_file(directory.join("node.pem")).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(directory.join("node.key")).expect("a key");
-    #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate], key);
+    let config = ServerConfig::builder_with_provider(default_provider().into());
+    let config = config.with_safe_default_protocol_versions().expect("the provider has them");
+    let config = config.with_no_client_auth().with_single_cert(vec![certificate], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.expect("they match")));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use futures::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt};
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
 /// Rows of all files below `s3://bucket/directory`.
@@ -14,7 +14,8 @@ pub fn rows(endpoint: &str, url: &str) -> anyhow::Result<i64> {
     let (bucket, directory) = place.with_context(|| format!("{url} is not s3://bucket/directory"))?;
     let store = AmazonS3Builder::from_env()
         .with_endpoint(endpoint)
-        .with_allow_http(true)
+        // The demo's server has no TLS, and the machine may have no certificates.
+        .with_client_options(ClientOptions::new().with_allow_http(true).with_no_system_certificates(true))
         .with_region("us-east-1")
         .with_bucket_name(bucket)
         .build()?;

@@ -181,8 +181,7 @@ pub(super) fn store(
     Ok(CloudStore { client: Arc::new(client), deletions: Some(Arc::new(deletions)) })
 }
 
-/// Deletes blobs by `DELETE`. The library sends even one deletion as a batch, and the error of a batch shows
-/// the signature in its address.
+/// Deletes blobs by `DELETE`. The library sends even one deletion as a batch.
 pub(super) struct Deletions {
     container_url: String,
     account: String,
@@ -206,7 +205,7 @@ impl Deletions {
         *request.method_mut() = Method::DELETE;
         *request.uri_mut() = url.parse().map_err(failed)?;
         let credential = self.credentials.get_credential().await?;
-        AzureAuthorizer::new(&credential, &self.account).authorize(&mut request);
+        AzureAuthorizer::new(&credential, &self.account).try_authorize(&mut request)?;
         send(&self.http, request, key).await
     }
 }

@@ -82,11 +82,13 @@ pub(super) fn store(
         .with_bucket_name(bucket)
         .with_base_url(&server.url)
         .with_retry(limits.retries())
+        // The library would send even one deletion as a batch, which not every server knows.
+        .with_disable_bulk_delete(true)
         .with_http_connector(AsStored(transport))
         .with_client_options(connections);
     let client = match source(server, environment)? {
         Source::Nowhere => {
-            // The library asks for credentials before a write, even if it is told to sign nothing.
+            // The mover asks the client's provider, which would otherwise be that of the machine.
             let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
             builder.with_credentials(Arc::new(none)).with_skip_signature(true).build().map_err(reason)?
         }

@@ -1,4 +1,4 @@
-//! The library's client for Google or Azure, without the differences from S3 that its users would meet.
+//! The library's client for any cloud, without the differences between them that its users would meet.
 
 use std::fmt;
 use std::future::ready;
@@ -12,12 +12,11 @@ use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetRange, GetResult, ListResult, MultipartId, MultipartUpload,
-    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
-    Result,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use super::BucketStore;
 use super::azure::Deletions;
+use super::{BucketStore, failed};
 
 /// `Debug` prints the bucket. That of the library prints its credentials.
 pub(super) struct CloudStore {
@@ -29,6 +28,15 @@ pub(super) struct CloudStore {
 impl CloudStore {
     fn is_azure(&self) -> bool {
         self.deletions.is_some()
+    }
+}
+
+/// A listing gets a 404 only if the bucket is missing. Callers and Delta's kernel would take `NotFound` for
+/// a missing file, and drop the store's answer.
+fn listing_error(error: Error) -> Error {
+    match error {
+        Error::NotFound { source, .. } => failed(source),
+        error => error,
     }
 }
 
@@ -47,14 +55,7 @@ impl fmt::Debug for CloudStore {
 #[async_trait]
 impl ObjectStore for CloudStore {
     async fn put_opts(&self, key: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let creates = options.mode == PutMode::Create;
-        match self.client.put_opts(key, payload, options).await {
-            // Azure has two answers for it.
-            Err(Error::Precondition { path, source }) if creates => {
-                Err(Error::AlreadyExists { path, source })
-            }
-            answer => answer,
-        }
+        self.client.put_opts(key, payload, options).await
     }
 
     async fn put_multipart_opts(
@@ -89,21 +90,21 @@ impl ObjectStore for CloudStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.client.list(prefix)
+        self.client.list(prefix).map_err(listing_error).boxed()
     }
 
-    /// The emulators of both clouds ignore the offset.
+    /// The emulators of Google and Azure ignore the offset.
     fn list_with_offset(
         &self,
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
         let (listed, offset) = (self.client.list_with_offset(prefix, offset), offset.clone());
-        listed.try_filter(move |object| ready(object.location > offset)).boxed()
+        listed.try_filter(move |object| ready(object.location > offset)).map_err(listing_error).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.client.list_with_delimiter(prefix).await
+        self.client.list_with_delimiter(prefix).await.map_err(listing_error)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
@@ -119,11 +120,11 @@ impl PaginatedListStore for CloudStore {
         options: PaginatedListOptions,
     ) -> Result<PaginatedListResult> {
         let Some(beginning) = prefix.filter(|prefix| self.is_azure() && !prefix.ends_with('/')) else {
-            return self.client.list_paginated(prefix, options).await;
+            return self.client.list_paginated(prefix, options).await.map_err(listing_error);
         };
         // The library leaves out a blob whose whole name is the prefix.
         let shorter = beginning.strip_suffix(|_: char| true);
-        let mut page = self.client.list_paginated(shorter, options).await?;
+        let mut page = self.client.list_paginated(shorter, options).await.map_err(listing_error)?;
         page.result.objects.retain(|object| object.location.as_ref().starts_with(beginning));
         page.result.common_prefixes.retain(|directory| directory.as_ref().starts_with(beginning));
         Ok(page)

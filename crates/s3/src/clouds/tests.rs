@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use object_store::azure::AzureConfigKey;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
 
 use super::*;
 
@@ -138,4 +140,35 @@ fn residency_list_names_a_bucket_with_its_cloud_and_server() {
     assert_eq!(allowed("abfss://data@lake.blob.core.windows.net"), [false, true]);
     assert_eq!(allowed(&format!("{google},{azure}")), [true, true]);
     assert_eq!(allowed("s3://data@storage.googleapis.com,lake.blob.core.windows.net"), [false, false]);
+}
+
+#[tokio::test]
+async fn listing_of_a_missing_bucket_is_no_missing_file() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut connection, _)) = listener.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(connection.read_u8().await.unwrap());
+            }
+            let answer = "HTTP/1.1 404 -\r\nconnection: close\r\ncontent-length: 12\r\n\r\nNoSuchBucket";
+            connection.write_all(answer.as_bytes()).await.unwrap();
+        }
+    });
+    let minute = Duration::from_secs(60);
+    let limits = RequestLimits {
+        call_deadline: minute,
+        request_timeout: minute,
+        connect_timeout: minute,
+        requests_in_flight_max: 1,
+    };
+    let options = S3Options { endpoint: Some(endpoint.clone()), path_style: true, ..options(&endpoint) };
+    let keys = environment("AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=test AZURE_STORAGE_KEY=a2V5");
+    for url in ["s3://bucket".to_owned(), "gs://bucket".to_owned(), format!("abfss://{CONTAINER}")] {
+        let client = connect(&url, (&options, &keys), &limits).unwrap();
+        let error = client.store.list_with_delimiter(None).await.unwrap_err();
+        assert!(matches!(error, Error::Generic { .. }), "{url}: {error}");
+        assert!(reason(error).contains("NoSuchBucket"), "{url}");
+    }
 }

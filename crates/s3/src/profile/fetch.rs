@@ -185,7 +185,8 @@ impl<'a> Sts<'a> {
         let content_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         request.headers_mut().insert(CONTENT_TYPE, content_type);
         if let Proof::Keys(keys) = proof {
-            AwsAuthorizer::new(keys, "sts", self.region).authorize(&mut request, None);
+            let signed = AwsAuthorizer::new(keys, "sts", self.region).try_authorize(&mut request, None);
+            signed.map_err(|error| format!("the request cannot be signed: {}", report(&error)))?;
         }
         let silent = |error: HttpError| format!("{} does not answer: {}", self.url, report(&error));
         let answer = self.http.execute(request).await.map_err(silent)?;

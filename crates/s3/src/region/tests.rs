@@ -99,7 +99,11 @@ print('Signature=' + signer.signature(text, request))";
     let put = "PUT https://shared.s3.eu-west-1.amazonaws.com/a%20b";
     assert_eq!(amazon.seen(), ["HEAD https://shared.s3.us-east-1.amazonaws.com/", put, put, put]);
     let sent = amazon.requests.lock().remove(1);
-    let header = |name: &str| sent.headers()[name].to_str().unwrap();
+    // The connection adds the header `host`, from the address.
+    let header = |name: &str| match name {
+        "host" => sent.uri().host().unwrap(),
+        _ => sent.headers()[name].to_str().unwrap(),
+    };
     let names = header("authorization").split_once("SignedHeaders=").unwrap().1.split(',').next().unwrap();
     let signed = serde_json::Value::from_iter(names.split(';').map(|name| (name, header(name))));
     assert_eq!(signed["x-amz-security-token"], "t");
