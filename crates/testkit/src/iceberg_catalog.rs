@@ -40,6 +40,7 @@ impl IcebergCatalog {
             let directory = TempDir::new().expect("a test may make a temporary directory");
             let mut command = Command::new("java");
             command.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]);
+            command.args(["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]);
             command.args(["-cp", class_path.trim_end(), "IcebergCatalog", &address.port().to_string()]);
             command.arg(warehouse(directory.path()));
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());

@@ -35,8 +35,18 @@ const POLL: Duration = Duration::from_millis(50);
 /// How often to look for a new broker before giving up: a minute in all.
 const POLLS_MAX: usize = 1200;
 /// Started for tests, so it need not become fast. With its heap at hand, it starts without a collection.
-const JVM: [&str; 5] =
-    ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xms256m", "-Xmx512m", "-XX:-UsePerfData"];
+const JVM: [&str; 8] = [
+    "-XX:+UseSerialGC",
+    "-XX:TieredStopAtLevel=1",
+    "-Xms256m",
+    "-Xmx512m",
+    "-XX:-UsePerfData",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+    // The cache of classes also has machine code, which need not fit the processor if the cache was moved.
+    "-XX:-AOTAdapterCaching",
+];
+const CLUSTER_ID: &str = "AAAAAAAAQACAAAAAAAAAAA";
 
 /// Longest wait for the broker.
 pub const WAIT: Duration = Duration::from_secs(30);
@@ -538,7 +548,7 @@ impl KafkaBroker {
             .stdout(log)
             .stderr(errors)
             .spawn();
-        *self.child() = Some(child.expect("java was there a moment ago"));
+        *self.child() = Some(child.unwrap_or_else(|error| panic!("cannot run java: {error}. {INSTALL}")));
         // On a busy machine it takes minutes to read its logs again, and a second start would begin anew.
         for _ in 0..10 * POLLS_MAX {
             let ended = self.child().as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
@@ -571,15 +581,11 @@ impl Place<'_> {
         let data = broker.directory.path().join("data");
         std::fs::write(broker.properties(), self.properties(advertised, &data))
             .expect("the directory is new");
-        let formatted = java()
-            .args(["kafka.tools.StorageTool", "format", "-t", "AAAAAAAAQACAAAAAAAAAAA", "-c"])
-            .arg(broker.properties())
-            .args(arguments)
-            .stdin(Stdio::null())
-            .output();
-        let formatted = formatted.unwrap_or_else(|error| panic!("cannot run java: {error}. {INSTALL}"));
-        let said = String::from_utf8_lossy(&formatted.stderr);
-        assert!(formatted.status.success(), "Kafka cannot make its directory: {said}");
+        if arguments.is_empty() {
+            format_by_copy(&data, self.node);
+        } else {
+            format_by_tool(&broker.properties(), arguments);
+        }
         broker.run().then_some(broker)
     }
 
@@ -602,7 +608,7 @@ impl Place<'_> {
              group.initial.rebalance.delay.ms=0\n\
              transaction.abort.timed.out.transaction.cleanup.interval.ms=500\n\
              broker.session.timeout.ms=2000\nbroker.heartbeat.interval.ms=200\n\
-             log.retention.ms=-1\nlog.cleaner.dedupe.buffer.size=4000000\n\
+             log.retention.ms=-1\nlog.cleaner.dedupe.buffer.size=4000000\nmetric.reporters=\n\
              leader.imbalance.check.interval.seconds=1\nleader.imbalance.per.broker.percentage=0\n{more}",
             self.internal,
             data.display()
@@ -662,14 +668,43 @@ public class Allow {
 
 const INSTALL: &str = "Run: scripts/services install kafka";
 
-fn java() -> Command {
+/// Makes a broker's directory as Kafka's format tool does without further arguments, which saves a JVM.
+fn format_by_copy(data: &Path, node: u32) {
+    std::fs::create_dir(data).expect("the directory is new");
+    let bootstrap = installed(".bootstrap");
+    std::fs::copy(&bootstrap, data.join("bootstrap.checkpoint"))
+        .unwrap_or_else(|error| panic!("cannot copy {}: {error}. {INSTALL}", bootstrap.display()));
+    // The broker adds an id for the directory when it first starts.
+    let identity = format!("version=1\ncluster.id={CLUSTER_ID}\nnode.id={node}\n");
+    std::fs::write(data.join("meta.properties"), identity).expect("the directory is new");
+}
+
+fn format_by_tool(properties: &Path, arguments: &[String]) {
+    let formatted = java()
+        .args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c"])
+        .arg(properties)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output();
+    let formatted = formatted.unwrap_or_else(|error| panic!("cannot run java: {error}. {INSTALL}"));
+    let said = String::from_utf8_lossy(&formatted.stderr);
+    assert!(formatted.status.success(), "Kafka cannot make its directory: {said}");
+}
+
+/// The directory of Kafka's jars or, with a suffix, a file that `scripts/services` has prepared beside it.
+fn installed(suffix: &str) -> PathBuf {
     let tools = std::env::var_os("WEIR_TOOLS").map(PathBuf::from);
     let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/weir-tools");
-    let jars = tools.unwrap_or_else(home).join(format!("kafka-{VERSION}"));
+    tools.unwrap_or_else(home).join(format!("kafka-{VERSION}{suffix}"))
+}
+
+fn java() -> Command {
+    let jars = installed("");
     assert!(jars.is_dir(), "Kafka is not in {}. {INSTALL}", jars.display());
     let mut command = Command::new("java");
-    // Java ignores an archive that is missing or does not fit.
-    command.arg(format!("-XX:SharedArchiveFile={}.jsa", jars.display()));
+    // Java ignores a cache that is missing or does not fit. Before Java 25, it may not know the option.
+    command.arg("-XX:+IgnoreUnrecognizedVMOptions");
+    command.arg(format!("-XX:AOTCache={}", installed(".aot").display()));
     command.args(JVM).arg("-cp").arg(jars.join("*"));
     command
 }
