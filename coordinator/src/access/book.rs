@@ -30,7 +30,7 @@ impl TokenHash {
 
 /// Hashes a secret.
 pub(super) fn hash(secret: &str) -> TokenHash {
-    TokenHash(ring::digest::digest(&ring::digest::SHA256, secret.as_bytes()).as_ref().to_vec())
+    TokenHash(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, secret.as_bytes()).as_ref().to_vec())
 }
 
 /// The stored form too. Numbers of fields are never used again for something else.

@@ -141,6 +141,6 @@ pub(crate) fn is_query(plan: &JobPlan) -> bool {
 
 /// 128 bits that every coordinator derives alike.
 fn derived_id(subject: &str) -> u128 {
-    let digest = ring::digest::digest(&ring::digest::SHA256, subject.as_bytes());
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, subject.as_bytes());
     digest.as_ref().iter().take(16).fold(0, |id, byte| id << 8 | u128::from(*byte))
 }

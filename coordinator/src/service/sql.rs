@@ -297,7 +297,7 @@ fn identity(request: &v1::SubmitSqlRequest) -> String {
 
 /// The key of a request's change of the catalog, if the request has one.
 fn change_key(request: &v1::SubmitSqlRequest) -> Option<String> {
-    let digest = || ring::digest::digest(&ring::digest::SHA256, identity(request).as_bytes());
+    let digest = || aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, identity(request).as_bytes());
     (!request.key.is_empty()).then(|| hex::encode(digest()))
 }
 

@@ -8,8 +8,8 @@
 use std::ops::Range;
 use std::sync::{PoisonError, RwLock};
 
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hmac;
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hmac;
 use weir_core::hex;
 
 /// What the name of a carrying reference begins with. The secret follows in hexadecimal digits.

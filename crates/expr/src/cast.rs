@@ -79,7 +79,8 @@ fn in_micros(data_type: DataType) -> DataType {
     }
 }
 
-fn is_ours(from: &DataType, to: &DataType) -> bool {
+/// Whether this file does the cast between these types.
+pub(crate) fn is_ours(from: &DataType, to: &DataType) -> bool {
     use DataType::{Decimal128, Duration, Interval, Utf8};
     match (from, to) {
         (_, to) if from.is_string() => !to.is_string() && !to.is_binary() && !to.is_nested(),

@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 use arrow_schema::Schema;
 use datafusion_sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentList, FunctionArguments, Ident, Query, Subscript, TypedString, Value, VisitMut,
-    VisitorMut,
+    FunctionArgumentClause, FunctionArgumentList, FunctionArguments, Ident, Query, Subscript, TypedString,
+    Value, VisitMut, VisitorMut,
 };
 use weir_core::settings::nearest;
 
@@ -92,6 +92,13 @@ impl Check<'_> {
                 "SIMILAR TO",
                 "DataFusion reads its pattern as a plain regular expression; write x ~ 'regex', or LIKE",
             )),
+            Expr::IsJson { .. } => {
+                Err(ExpressionError::not_allowed("IS JSON", "only SQL scripts have this test"))
+            }
+            Expr::Like { .. } | Expr::ILike { .. } => {
+                end_escape(expr);
+                Ok(())
+            }
             Expr::Substring { .. } => {
                 substring(expr);
                 Ok(())
@@ -133,6 +140,11 @@ impl Check<'_> {
         }
         if function.filter.is_some() || !function.within_group.is_empty() {
             return Err(ExpressionError::not_allowed("FILTER", "only aggregate functions take it"));
+        }
+        if let FunctionArguments::List(list) = &function.args
+            && list.clauses.iter().any(|clause| matches!(clause, FunctionArgumentClause::Where(_)))
+        {
+            return Err(ExpressionError::not_allowed("WHERE", "write CASE WHEN around the call"));
         }
         if name == "lpad" || name == "rpad" { padding(&name, &function.args) } else { Ok(()) }
     }
@@ -268,4 +280,12 @@ fn take(expr: &mut Expr) -> Expr {
 
 fn nothing() -> Expr {
     Expr::Value(Value::Null.into())
+}
+
+/// In `a LIKE p ESCAPE '!' = TRUE`, sqlparser takes `'!' = TRUE` for the escape, but the `LIKE` is compared.
+fn end_escape(expr: &mut Expr) {
+    let (Expr::Like { escape_char, .. } | Expr::ILike { escape_char, .. }) = expr else { return };
+    let Some(Expr::BinaryOp { left, op, right }) = escape_char.as_deref().cloned() else { return };
+    *escape_char = Some(left);
+    *expr = Expr::BinaryOp { left: Box::new(take(expr)), op, right };
 }

@@ -16,13 +16,15 @@
 
 use std::sync::Arc;
 
-use arrow_schema::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, TimeUnit};
+use arrow_schema::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, Result, ScalarValue};
 use datafusion_expr::expr::{Between, BinaryExpr, Case, InList, ScalarFunction};
+use datafusion_expr::type_coercion::functions::fields_with_udf;
 use datafusion_expr::{Cast, Expr, ExprSchemable, Operator, ScalarUDF};
 use weir_core::batch::event_time_type;
 
+use crate::cast::is_ours;
 use crate::functions::{Comparable, NullIf};
 use crate::number_text;
 
@@ -78,8 +80,8 @@ fn construct(node: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             if func.name() == "nvl2" && args.len() == 3 {
                 return construct(if_not_null(args), schema);
             }
-            let args = arguments(func.name(), args, schema);
-            Expr::ScalarFunction(ScalarFunction { func, args })
+            let args = cast_literals(&func, arguments(func.name(), args, schema), schema);
+            call(func, args, schema)
         }
         other => return Ok(Transformed::no(other)),
     }))
@@ -129,6 +131,37 @@ fn arguments(function: &str, args: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
         "coalesce" | "greatest" | "least" | "make_array" => alike(args, schema, Purpose::Unite),
         "encode" => padded(args),
         _ => beside_array(args, schema),
+    }
+}
+
+/// Writes out the casts of literal arguments that `cast` does itself. DataFusion would convert them at once,
+/// by Arrow's rules.
+fn cast_literals(function: &ScalarUDF, args: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
+    if !args.iter().any(|arg| matches!(arg, Expr::Literal(..))) {
+        return args;
+    }
+    let Some(found) = types(&args, schema) else { return args };
+    let fields: Vec<_> = found.into_iter().map(|found| Arc::new(Field::new("", found, true))).collect();
+    let Ok(targets) = fields_with_udf(&fields, function) else { return args };
+    let to_target = |(arg, target): (Expr, FieldRef)| {
+        let needs_cast =
+            arg.as_literal().is_some_and(|value| is_ours(&value.data_type(), target.data_type()));
+        if needs_cast { cast(arg, target.data_type()) } else { arg }
+    };
+    args.into_iter().zip(targets).map(to_target).collect()
+}
+
+/// `floor` and `ceil` keep the type of a decimal. DataFusion drops its scale, on which the hash of a key and
+/// the schemas of state and sinks depend.
+fn call(func: Arc<ScalarUDF>, args: Vec<Expr>, schema: &DFSchema) -> Expr {
+    let kept = match (func.name(), args.as_slice()) {
+        ("floor" | "ceil", [number]) => number.get_type(schema).ok().filter(DataType::is_decimal),
+        _ => None,
+    };
+    let call = Expr::ScalarFunction(ScalarFunction { func, args });
+    match kept {
+        Some(decimal) => cast(call, &decimal),
+        None => call,
     }
 }
 

@@ -19,7 +19,7 @@ use weir_core::TypedExpression;
 
 use crate::error::ExpressionError;
 use crate::registry::Registry;
-use crate::{cast, check, checked, coerce, fold, growth, guarded, result_type, simplify, zones};
+use crate::{cast, check, checked, coerce, fold, growth, guarded, nullability, result_type, simplify, zones};
 
 /// How values are computed.
 pub(crate) enum Program {
@@ -105,7 +105,7 @@ fn program(expr: Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Result<Compiled, 
     let found = expr.data_type(schema)?;
     let data_type = result_type::of_result(&found)?;
     let expr = if data_type == found { expr } else { expressions::cast(expr, schema, data_type.clone())? };
-    let nullable = expr.nullable(schema)?;
+    let nullable = nullability::is_nullable(&expr, schema)?;
     let reads: BTreeMap<usize, String> =
         collect_columns(&expr).into_iter().map(|column| (column.index(), column.name().to_owned())).collect();
     let program = match expr.downcast_ref::<Column>() {

@@ -3,7 +3,7 @@
 use arrow_schema::{DataType, SchemaRef};
 use datafusion_sql::sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, SelectItem as SqlItem,
+    FunctionArguments, OrderBySort, SelectItem as SqlItem,
 };
 use weir_core::settings::nearest;
 use weir_core::{AggregateFunction, OrderItem, TypedAggregate, TypedItem};
@@ -271,6 +271,12 @@ fn compile_order(sql: &str, schema: &SchemaRef) -> Result<OrderItem, ExpressionE
     if item.with_fill.is_some() {
         return Err(ExpressionError::not_allowed("WITH FILL", "rows are ordered, not made"));
     }
-    let (is_descending, nulls_first) = (item.options.asc == Some(false), item.options.nulls_first);
-    Ok(OrderItem { column: column.value, is_descending, nulls_first })
+    let is_descending = match item.options.sort {
+        None | Some(OrderBySort::Asc) => false,
+        Some(OrderBySort::Desc) => true,
+        Some(OrderBySort::Using(_)) => {
+            return Err(ExpressionError::not_allowed("USING", "write ASC or DESC"));
+        }
+    };
+    Ok(OrderItem { column: column.value, is_descending, nulls_first: item.options.nulls_first })
 }

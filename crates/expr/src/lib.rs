@@ -41,6 +41,7 @@ mod functions;
 mod growth;
 mod guarded;
 mod names;
+mod nullability;
 mod number_text;
 mod parse;
 mod precision;

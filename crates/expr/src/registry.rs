@@ -20,6 +20,7 @@ use datafusion_sql::sqlparser::ast::{DataType as SqlType, Expr};
 use crate::aggregate::{AddedAggregate, AggregateCode};
 use crate::bounded::bounded;
 use crate::function::{Function, FunctionError, Udf};
+use crate::zones::AtTimeZonePlanner;
 use crate::{functions, parse, sql_functions};
 
 /// Names of DataFusion's aggregate functions, so that the refusal of a call can say what it is.
@@ -252,6 +253,7 @@ impl Registry {
             functions: BTreeMap::new(),
             not_repeatable: CLOCKS.iter().map(|name| (*name).to_owned()).collect(),
             planners: vec![
+                Arc::new(AtTimeZonePlanner),
                 Arc::new(CoreFunctionPlanner::default()),
                 Arc::new(NestedFunctionPlanner),
                 Arc::new(FieldAccessPlanner),
@@ -261,7 +263,9 @@ impl Registry {
             types: Arc::new(Types),
             options: Arc::new(ConfigOptions::new()),
         };
-        let theirs = datafusion_functions::all_default_functions();
+        let mut theirs = datafusion_functions::all_default_functions();
+        // It would apply old zone rules, and take its name from a function that a program has added.
+        theirs.retain(|function| function.name() != "timezone");
         let nested = datafusion_functions_nested::all_default_nested_functions();
         let ours = functions::all().into_iter().chain(sql_functions::all());
         for function in theirs.into_iter().chain(nested).map(bounded).chain(ours) {

@@ -11,7 +11,7 @@ use datafusion_expr::{Expr, lit};
 use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 
 /// Most branches of a `CASE` that the simplifier may rewrite.
-const REWRITTEN_BRANCHES_MAX: usize = 16;
+pub(crate) const REWRITTEN_BRANCHES_MAX: usize = 16;
 
 /// Simplifies an expression whose operands have been coerced.
 pub(crate) fn simplify(simplifier: &ExprSimplifier, expr: Expr) -> Result<Expr> {

@@ -17,8 +17,9 @@ use arrow_cast::cast;
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, IntervalUnit, TimeUnit};
 use chrono::{DateTime, FixedOffset, Months, SecondsFormat};
 use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_common::{DFSchema, Result, plan_err};
+use datafusion_common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion_expr::expr::{BinaryExpr, ScalarFunction};
+use datafusion_expr::planner::{ExprPlanner, PlannerResult};
 use datafusion_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
     ScalarUDFImpl, Signature, TryCast, Volatility,
@@ -28,6 +29,22 @@ use weir_core::time_zone::{TimeZone, ZoneClock};
 
 use crate::cast::CastTo;
 use crate::functions::on_arrays;
+
+/// Plans `AT TIME ZONE` as a cast, which keeps the instant of a timestamp that has a zone. DataFusion's own
+/// planner calls its function `timezone`, which makes a wall time of it, by the rules that are compiled in.
+#[derive(Debug)]
+pub(crate) struct AtTimeZonePlanner;
+
+impl ExprPlanner for AtTimeZonePlanner {
+    fn plan_at_time_zone(&self, arguments: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
+        let Ok([Expr::Literal(ScalarValue::Utf8(Some(zone)), _), time]) = <[Expr; 2]>::try_from(arguments)
+        else {
+            return plan_err!("AT TIME ZONE takes the name of a zone in quotes");
+        };
+        let to = DataType::Timestamp(TimeUnit::Nanosecond, Some(zone.into()));
+        Ok(PlannerResult::Planned(Expr::Cast(Cast::new(Box::new(time), to))))
+    }
+}
 
 /// Whether it is a type of timestamps whose zone is neither UTC nor an offset.
 pub(crate) fn has_named_zone(data_type: &DataType) -> bool {

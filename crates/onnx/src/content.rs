@@ -18,7 +18,7 @@ use crate::storage::{self, MODEL_BYTES_MAX};
 const EMBEDDED_BYTES_MAX: usize = 1 << 20;
 
 fn sha256(bytes: &[u8]) -> String {
-    hex::encode(ring::digest::digest(&ring::digest::SHA256, bytes))
+    hex::encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes))
 }
 
 /// Says how to find these bytes, which were read from the path of the settings.

@@ -15,8 +15,7 @@ use crate::{Server, SslMode, refused};
 
 /// Reads the root certificate as it is now.
 pub(crate) fn config(server: &Server) -> Result<ClientConfig> {
-    #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let verifier = Verifier {
         roots: roots(server)?,
         checks_name: server.ssl_mode == SslMode::VerifyFull,

@@ -14,7 +14,7 @@ fn schema() -> SchemaRef {
         Field::new("event_time", event_time_type(), false),
         Field::new("prices", DataType::List(Arc::new(item)), true),
     ];
-    Arc::new(Schema::new_with_metadata(fields, [(EVENT_TIME_KEY.into(), "event_time".into())].into()))
+    Arc::new(Schema::new_with_metadata(fields, [(EVENT_TIME_KEY, "event_time")]))
 }
 
 fn operator(uid: &str, role: PlannedRole, inputs: usize, routes: Vec<Route>) -> PlannedOperator {

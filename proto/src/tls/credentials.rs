@@ -197,8 +197,7 @@ impl TlsFiles {
         contents: Contents,
         clock: &Arc<dyn TimeProvider>,
     ) -> Result<Credentials, TlsError> {
-        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let [certificate, key, authorities] = &contents;
         let chain = certificates(&self.certificate, certificate)?;
         let now = clock.current_time().unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO));

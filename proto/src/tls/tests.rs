@@ -266,8 +266,7 @@ async fn http_needs_no_certificate_and_tells_who_speaks_plainly() {
     let mut roots = rustls::RootCertStore::empty();
     let authority = rustls::pki_types::pem::PemObject::from_pem_file(testdata("ca.pem"));
     roots.add(authority.expect("a certificate")).expect("an authority");
-    #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider);
     let config =
         config.with_safe_default_protocol_versions().expect("versions").with_root_certificates(roots);

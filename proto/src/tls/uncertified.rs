@@ -36,8 +36,8 @@ impl UncertifiedTls {
         })?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&path, &pem)?);
-        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder =
+            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
         let builder = builder.with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|error| TlsError::Wrong { path, problem: error.to_string() })?;
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();

@@ -245,7 +245,7 @@ mod tests {
             let mut table = table(&[0, 1]);
             let marked = origins.map(|origin| {
                 let (rows, metadata) = (&table.batches[0], [("origin".to_owned(), origin.to_owned())]);
-                let schema = Schema::new_with_metadata(rows.schema().fields().clone(), metadata.into());
+                let schema = Schema::new_with_metadata(rows.schema().fields().clone(), metadata);
                 rows.clone().with_schema(Arc::new(schema)).expect("the columns are the same")
             });
             table.batches = marked.to_vec();

@@ -105,8 +105,8 @@ fn column_positions(written: &Schema, now: &Schema) -> Result<Vec<Option<usize>>
     let mut next = 0;
     let mut positions = Vec::with_capacity(now.fields().len());
     for field in now.fields() {
-        // A column may have become nullable.
-        let fits = |then: &FieldRef| then == field || (**then).clone().with_nullable(true) == **field;
+        // Nullability may differ. Making the batch refuses a null that the edge does not allow.
+        let fits = |then: &FieldRef| (**then).clone().with_nullable(field.is_nullable()) == **field;
         let is_there = written.fields().get(next).is_some_and(fits);
         if !is_there && !migrate::is_added_to_edge(now, field) {
             break;
@@ -172,18 +172,19 @@ mod tests {
     }
 
     #[test]
-    fn columns_may_become_nullable_but_not_the_other_way_round() {
+    fn nullability_may_change_unless_a_stored_null_is_forbidden() {
         let strict = rows(&[]).schema();
         let nullable = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)]));
-        let bytes_of = |schema: &SchemaRef| {
-            let records =
-                RecordBatch::try_new(Arc::clone(schema), rows(&[7]).columns().to_vec()).expect("one column");
+        let bytes_of = |schema: &SchemaRef, number: Option<i64>| {
+            let column: ArrayRef = Arc::new(Int64Array::from(vec![number]));
+            let records = RecordBatch::try_new(Arc::clone(schema), vec![column]).expect("one column");
             let bytes =
                 encode(vec![ChannelPayload::Element(StreamElement::Batch(Batch::new(records, 0)))], schema);
             Bytes::from(bytes.expect("it can be written"))
         };
-        assert!(decode(bytes_of(&strict), &nullable).is_ok());
-        assert!(decode(bytes_of(&nullable), &strict).is_err());
+        assert!(decode(bytes_of(&strict, Some(7)), &nullable).is_ok());
+        assert!(decode(bytes_of(&nullable, Some(7)), &strict).is_ok());
+        assert!(decode(bytes_of(&nullable, None), &strict).is_err());
     }
 
     #[test]

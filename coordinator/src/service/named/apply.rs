@@ -99,7 +99,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Vec<v1::DocumentProblem>> {
 
 /// Leaders of all versions should agree on this, or the same file would restart its job once.
 fn digest(graph: &v1::JobGraph) -> String {
-    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut digest = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     // A rewind belongs to one start, and not to the plan.
     let config = graph.config.iter().filter(|(key, _)| *key != REWIND_WATERMARK);
     for text in BTreeMap::from_iter(config).into_iter().flat_map(<[&String; 2]>::from) {

@@ -89,7 +89,7 @@ pub fn stored(field: &NestedField) -> Field {
         }
     };
     let id = (PARQUET_FIELD_ID_META_KEY.to_owned(), field.id.to_string());
-    Field::new(&field.name, of, !field.required).with_metadata([id].into())
+    Field::new(&field.name, of, !field.required).with_metadata([id])
 }
 
 fn stored_type(of: &PrimitiveType) -> DataType {

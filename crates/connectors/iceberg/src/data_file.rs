@@ -103,8 +103,8 @@ pub fn encode(
 /// [`encode`], batch by batch.
 pub struct FileEncoder {
     writer: ParquetEncoder,
-    /// For each column, with its nulls.
-    counts: Vec<(u64, Option<Floats>)>,
+    /// The nulls of each column, and its NaNs if it has floating-point numbers.
+    counts: Vec<(u64, Option<u64>)>,
 }
 
 impl FileEncoder {
@@ -114,12 +114,12 @@ impl FileEncoder {
     }
 
     pub fn write(&mut self, rows: &RecordBatch) -> Result<()> {
-        for ((nulls, floats), values) in self.counts.iter_mut().zip(rows.columns()) {
+        for ((nulls, nans), values) in self.counts.iter_mut().zip(rows.columns()) {
             *nulls += values.null_count() as u64;
             if let Some(values) = values.as_primitive_opt::<Float32Type>() {
-                floats.get_or_insert_default().add(values.iter().flatten().map(f64::from));
+                *nans.get_or_insert_default() += count_nans(values.iter().flatten().map(f64::from));
             } else if let Some(values) = values.as_primitive_opt::<Float64Type>() {
-                floats.get_or_insert_default().add(values.iter().flatten());
+                *nans.get_or_insert_default() += count_nans(values.iter().flatten());
             }
         }
         self.writer.write(rows)
@@ -128,10 +128,9 @@ impl FileEncoder {
     pub fn finish(self, schema: &Schema, partition: &Partition) -> Result<(WrittenFile, Bytes)> {
         let (bytes, metadata) = self.writer.finish()?;
         let columns = schema.as_struct().fields().iter().zip(self.counts).filter_map(
-            |(column, (null_count, floats))| {
+            |(column, (null_count, nan_count))| {
                 let of = column.field_type.as_primitive_type()?;
-                let bounds = bounds(&metadata, column.id, of, floats.unwrap_or_default());
-                let nan_count = floats.map(|floats| floats.nan_count);
+                let bounds = bounds(&metadata, column.id, of);
                 Some(ColumnFigures { id: column.id, null_count, nan_count, bounds })
             },
         );
@@ -146,37 +145,12 @@ impl FileEncoder {
     }
 }
 
-/// What Parquet's statistics do not tell of floating-point numbers.
-#[derive(Clone, Copy, Default)]
-struct Floats {
-    nan_count: u64,
-    /// Whether there is a 0.0, and whether there is a -0.0.
-    has_zero: [bool; 2],
-}
-
-impl Floats {
-    fn add(&mut self, values: impl Iterator<Item = f64>) {
-        for value in values {
-            self.nan_count += u64::from(value.is_nan());
-            if value == 0.0 {
-                self.has_zero[usize::from(value.is_sign_negative())] = true;
-            }
-        }
-    }
-
-    /// Parquet's bounds take in both zeros, and Spark answers `MIN` and `MAX` from Iceberg's.
-    fn correct_sign(&self, bound: &mut [u8]) {
-        if let [rest @ .., sign @ (0 | 0x80)] = bound
-            && self.has_zero[0] != self.has_zero[1]
-            && rest.iter().all(|byte| *byte == 0)
-        {
-            *sign = if self.has_zero[1] { 0x80 } else { 0 };
-        }
-    }
+fn count_nans(values: impl Iterator<Item = f64>) -> u64 {
+    values.filter(|value| value.is_nan()).count() as u64
 }
 
 /// `None` unless each row group with values has bounds.
-fn bounds(metadata: &ParquetMetaData, id: i32, of: &PrimitiveType, floats: Floats) -> Option<[String; 2]> {
+fn bounds(metadata: &ParquetMetaData, id: i32, of: &PrimitiveType) -> Option<[String; 2]> {
     let leaves = metadata.file_metadata().schema_descr().columns();
     let leaf = leaves.iter().position(|leaf| leaf.self_type().get_basic_info().id() == id)?;
     let mut all = Vec::new();
@@ -187,7 +161,6 @@ fn bounds(metadata: &ParquetMetaData, id: i32, of: &PrimitiveType, floats: Float
         }
         for bound in [statistics.min_bytes_opt()?, statistics.max_bytes_opt()?] {
             let mut bytes = bound.to_vec();
-            floats.correct_sign(&mut bytes);
             // Parquet stores small decimals as integers, whose bytes have the other order.
             if matches!(of, PrimitiveType::Decimal { .. })
                 && matches!(statistics, Statistics::Int32(_) | Statistics::Int64(_))

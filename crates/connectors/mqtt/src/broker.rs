@@ -150,11 +150,11 @@ impl Broker {
         if roots.is_empty() {
             return Err(refused(format!("no authority is known for {self}: give 'certificate' a PEM file")));
         }
-        #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-        let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| OperatorError::internal("TLS has no versions").because(error))?
-            .with_root_certificates(roots);
+        let builder =
+            ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+                .with_safe_default_protocol_versions()
+                .map_err(|error| OperatorError::internal("TLS has no versions").because(error))?
+                .with_root_certificates(roots);
         let (Some(certificate), Some(key)) = (&self.client_certificate, &self.client_key) else {
             return Ok(builder.with_no_client_auth());
         };

@@ -107,8 +107,7 @@ struct Connection {
 /// The id of a session that nobody else has. Every broker must accept 23 letters and digits.
 pub fn draw_client_id(prefix: Option<&str>) -> Result<String> {
     let mut bytes = [0; 8];
-    #[expect(deprecated, reason = "the provider stays ring, as decision 117 explains")]
-    let drawn = rustls::crypto::ring::default_provider().secure_random.fill(&mut bytes);
+    let drawn = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
     drawn.map_err(|_| OperatorError::internal("the system gives no random numbers"))?;
     Ok(format!("{}{:016x}", prefix.unwrap_or("weir"), u64::from_le_bytes(bytes)))
 }

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use datafusion_common::{Result, exec_datafusion_err};
 use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use ring::digest;
+use aws_lc_rs::digest;
 use sha2::Sha224;
 use weir_core::hex;
 

@@ -65,6 +65,46 @@ fn text_is_cast_as_flink_does() {
 }
 
 #[test]
+fn floor_and_ceil_keep_the_type_of_a_decimal() {
+    let price = "CAST(id - 1.75 AS DECIMAL(10,2))";
+    for (function, expected) in [("floor", "-1.00 | 0.00 | 1.00"), ("ceil", "0.00 | 1.00 | 2.00")] {
+        let sql = format!("{function}({price})");
+        let expression = Expression::compile(&sql, &rows().schema()).expect("it is valid");
+        assert_eq!(weir_core::data_type::name(expression.data_type()), "DECIMAL(10,2)");
+        assert_eq!(values(&sql), expected);
+    }
+}
+
+#[test]
+fn literal_arguments_are_cast_like_columns() {
+    check(&[
+        ("date_trunc('hour', '2026-12-12 00:10:00 America/Vancouver')", "2026-12-12T07:00:00Z"),
+        (
+            "nanvl(CAST('NaN' AS DOUBLE), 0.12345678901234567890) = CAST('0.12345678901234567890' AS DOUBLE)",
+            "true",
+        ),
+    ]);
+}
+
+#[test]
+fn operators_group_as_in_sql() {
+    check(&[
+        ("id IS DISTINCT FROM 1 AND id < 3", "false | true | false"),
+        ("CAST(id AS STRING) LIKE '1' ESCAPE '\\' = FALSE", "false | true"),
+    ]);
+}
+
+#[test]
+fn simplifications_keep_values() {
+    check(&[("(id + 0.5) % 1", "0.5"), ("id & (-id)", "1 | 2 | 1")]);
+}
+
+#[test]
+fn a_missing_key_of_a_map_gives_an_empty_array() {
+    check(&[("element_at(make_map('a', 1), 'a')", "[1]"), ("element_at(make_map('a', 1), 'b')", "[]")]);
+}
+
+#[test]
 fn floats_are_cast_by_their_shortest_text() {
     check(&[
         ("CAST(CAST('Infinity' AS DOUBLE) AS STRING)", "Infinity"),

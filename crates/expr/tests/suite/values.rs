@@ -93,6 +93,44 @@ fn check(expressions: &[&str], expected: Expect) {
     expected.assert_eq(&lines);
 }
 
+/// State and sinks have these schemas, so no release may change them.
+#[test]
+fn nullability_stays_what_it_is() {
+    let schema = fleet().schema();
+    for (sql, nullable) in [
+        ("price IS DISTINCT FROM 1", true),
+        ("id IS NOT DISTINCT FROM 1", false),
+        ("moving IS TRUE", true),
+        ("price IS NULL", false),
+        ("CAST(price IS DISTINCT FROM 1 AS INT)", true),
+        ("COALESCE(price IS DISTINCT FROM 1, moving)", true),
+        ("COALESCE(price, id)", false),
+        ("CASE WHEN moving THEN id > 1 ELSE id > 2 END", true),
+        ("CASE WHEN price > 0 THEN true ELSE false END", true),
+        ("CASE WHEN price > 0 THEN 'a' ELSE 'b' END = 'a'", true),
+        ("CASE WHEN id > 0 THEN true ELSE false END", false),
+        (
+            "CASE WHEN price > 0 THEN id > 1 WHEN price < 0 THEN id > 2 WHEN moving THEN id > 3 ELSE false END",
+            false,
+        ),
+        ("CASE WHEN price IS NOT NULL THEN price ELSE 0 END", false),
+        ("CASE WHEN price > 0 THEN price ELSE 0 END", false),
+        ("CASE WHEN price IS DISTINCT FROM 1 THEN price ELSE 0 END", true),
+        ("CASE WHEN id > 0 AND price IS NOT NULL THEN price ELSE 0 END", true),
+        ("struct(id)", true),
+        ("named_struct('a', id)", true),
+        ("upper(CAST(id AS STRING))", true),
+        ("lower(CAST(id AS STRING))", true),
+        ("date_part('hour', dateTime)", false),
+        ("date_part('hour', dateTime) + 1", false),
+        ("CAST(CAST(date_part('hour', dateTime) AS DOUBLE) AS STRING)", false),
+        ("date_part('hour', from_epoch_millis(price))", true),
+    ] {
+        let expression = Expression::compile(sql, &schema).expect(sql);
+        assert_eq!(expression.typed().nullable, nullable, "{sql}");
+    }
+}
+
 #[test]
 fn columns_are_matched_as_written() {
     check(
@@ -267,6 +305,8 @@ fn texts() {
             "truckName ILIKE 'man_tgx'",
             "truckName NOT LIKE '%7.5%'",
             "truckName SIMILAR TO '(MAN|DAF)%'",
+            "truckName IS JSON",
+            "mod(7, 2 WHERE false)",
             "truckName ~ '^[A-Z]+ '",
             "regexp_like(truckName, '[0-9]')",
             "regexp_replace(truckName, '[^A-Za-z]', '', 'g')",
@@ -298,6 +338,8 @@ fn texts() {
             truckName ILIKE 'man_tgx'  =>  BOOLEAN: true | false | NULL
             truckName NOT LIKE '%7.5%'  =>  BOOLEAN: true | false | NULL
             truckName SIMILAR TO '(MAN|DAF)%'  =>  ERROR SIMILAR TO cannot be used here: DataFusion reads its pattern as a plain regular expression; write x ~ 'regex', or LIKE
+            truckName IS JSON  =>  ERROR IS JSON cannot be used here: only SQL scripts have this test
+            mod(7, 2 WHERE false)  =>  ERROR WHERE cannot be used here: write CASE WHEN around the call
             truckName ~ '^[A-Z]+ '  =>  BOOLEAN: true | false | NULL
             regexp_like(truckName, '[0-9]')  =>  BOOLEAN: false | true | NULL
             regexp_replace(truckName, '[^A-Za-z]', '', 'g')  =>  STRING: MANtgx | bert | NULL

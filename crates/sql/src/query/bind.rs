@@ -24,7 +24,7 @@ mod window;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use sqlparser::ast::{Expr, OrderByExpr, Spanned, Value};
+use sqlparser::ast::{Expr, OrderByExpr, OrderBySort, Spanned, Value};
 use sqlparser::tokenizer::TokenWithSpan;
 
 use self::correlation::Outer;
@@ -353,7 +353,13 @@ fn ordering(by: &OrderByExpr, value: Scalar) -> Result<Ordering> {
     if by.with_fill.is_some() {
         return Err(SqlProblem::new(by.expr.span(), "WITH FILL is not supported"));
     }
-    let is_descending = by.options.asc == Some(false);
+    let is_descending = match by.options.sort {
+        None | Some(OrderBySort::Asc) => false,
+        Some(OrderBySort::Desc) => true,
+        Some(OrderBySort::Using(_)) => {
+            return Err(SqlProblem::new(by.expr.span(), "USING is not supported; write ASC or DESC"));
+        }
+    };
     Ok(Ordering { value, is_descending, has_nulls_first: by.options.nulls_first.unwrap_or(!is_descending) })
 }
 

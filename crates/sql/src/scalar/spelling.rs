@@ -103,14 +103,7 @@ fn for_parser(problem: crate::SqlProblem) -> ParserError {
 }
 
 /// Reads a test of the operand before it, if it is one that sqlparser lacks or reads otherwise.
-pub(crate) fn parse_test(parser: &mut Parser<'_>, operand: &Expr, precedence: u8) -> Option<Parsed<Expr>> {
-    // sqlparser would take all of `b AND c` as the right side of `a IS DISTINCT FROM b AND c`.
-    if let Some(words) = take_any(parser, &["IS DISTINCT FROM", "IS NOT DISTINCT FROM"]) {
-        let test = if words.contains("NOT") { Expr::IsNotDistinctFrom } else { Expr::IsDistinctFrom };
-        return Some(
-            parser.parse_subexpr(precedence).map(|right| test(Box::new(operand.clone()), Box::new(right))),
-        );
-    }
+pub(crate) fn parse_test(parser: &mut Parser<'_>, operand: &Expr) -> Option<Parsed<Expr>> {
     let ranges =
         ["BETWEEN SYMMETRIC", "NOT BETWEEN SYMMETRIC", "BETWEEN ASYMMETRIC", "NOT BETWEEN ASYMMETRIC"];
     match take_any(parser, &ranges) {
@@ -262,7 +255,7 @@ fn cast(parser: &mut Parser<'_>, name: &Ident) -> Parsed<Expr> {
     take(parser, "NOT NULL");
     parser.expect_token(&Token::RParen)?;
     let kind = if name.value == "CAST" { CastKind::Cast } else { CastKind::TryCast };
-    Ok(Expr::Cast { kind, expr, data_type, array: false, format: None })
+    Ok(Expr::Cast { kind, expr, data_type, format: None })
 }
 
 /// Reads a type, and gives a name of it that keeps its lengths and its units.

@@ -34,9 +34,14 @@ impl Dialect for FlinkDialect {
         &self,
         parser: &mut Parser,
         expr: &Expr,
-        precedence: u8,
+        _precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
-        crate::scalar::parse_test(parser, expr, precedence)
+        crate::scalar::parse_test(parser, expr)
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        // sqlparser takes it for SQLite's operator, but here it can be an alias without AS.
+        super::script::is_word(&parser.peek_token_ref().token, "GLOB").then_some(Ok(0))
     }
 
     fn supports_string_escape_constant(&self) -> bool {
@@ -77,5 +82,16 @@ impl Dialect for FlinkDialect {
 
     fn require_interval_qualifier(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn glob_is_an_alias_without_as() {
+        let statements = Parser::parse_sql(&FlinkDialect, "SELECT x glob FROM t").expect("it is valid");
+        assert_eq!(statements[0].to_string(), "SELECT x AS glob FROM t");
     }
 }

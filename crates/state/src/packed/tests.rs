@@ -14,7 +14,7 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> RecordBatch {
         .iter()
         .map(|(name, column)| Field::new(*name, column.data_type().clone(), column.null_count() > 0))
         .collect();
-    let schema = Schema::new_with_metadata(fields, [("of".to_owned(), "test".to_owned())].into());
+    let schema = Schema::new_with_metadata(fields, [("of", "test")]);
     RecordBatch::try_new(Arc::new(schema), columns.into_iter().map(|(_, column)| column).collect())
         .expect("one length")
 }

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use openssl::hash::MessageDigest;
 use rdkafka::ClientConfig;
-use ring::{digest, hmac};
+use aws_lc_rs::{digest, hmac};
 
 use super::{Unserved, require};
 use crate::login::{self, Login, renewal, salted};

@@ -5,7 +5,7 @@ mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sqlparser::ast::{Expr, Ident, Spanned};
+use sqlparser::ast::{Expr, Ident, OrderBySort, Spanned};
 use sqlparser::tokenizer::TokenWithSpan;
 use weir_core::Value;
 use weir_graph::pattern::{IS_FINAL, IS_TIMEOUT, MATCH_ID, STATE_TTL_DEFAULT_US};
@@ -124,7 +124,7 @@ impl<'a> Binder<'a> {
         let (first, mut ties) = (&clause.order[0], Vec::new());
         let time = plain_column(input, &first.expr)?;
         self.at(first.expr.span(), |binder| {
-            if first.options.asc == Some(false) {
+            if !matches!(first.options.sort, None | Some(OrderBySort::Asc)) {
                 return Err(binder.plan.problem("a pattern sees rows from old to new; leave out DESC"));
             }
             binder.time_attribute(input.node, &Scalar::column(&time), "ORDER BY of MATCH_RECOGNIZE")

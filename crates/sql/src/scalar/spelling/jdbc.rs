@@ -65,5 +65,5 @@ fn convert(parser: &mut Parser<'_>) -> Parsed<Expr> {
     let name = parser.parse_identifier()?.value.to_uppercase();
     parser.expect_token(&Token::RParen)?;
     let data_type = DataType::Custom(Ident::new(name.trim_start_matches("SQL_")).into(), Vec::new());
-    Ok(Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None })
+    Ok(Expr::Cast { kind: CastKind::Cast, expr, data_type, format: None })
 }
