@@ -187,6 +187,15 @@ mod tests {
         }
     }
 
+    /// Clusters have stored such secrets. These digits come from OpenSSL's HMAC and ChaCha20-Poly1305.
+    #[test]
+    fn sealed_form_stays_what_it_is() {
+        let stored = "f67fc4fc7098be9932629c785203d5510c598c0f8e9776dc19b7b5bcb687c19c\
+                      2955f20e464b815172cd0d2dbce3a006d301cf151ab38eafb1232699";
+        assert_eq!(seal(&hex::encode("sésame"), b"key", b"a"), hex::decode(stored));
+        assert_eq!(unseal(stored, b"key").as_deref(), Some("sésame".as_bytes()));
+    }
+
     #[test]
     fn sealed_secret_needs_its_key_and_tells_nothing_in_another_scope() {
         let seal = |secret, scope: &str| sealed(&carried("password", secret), b"key", scope.as_bytes());
