@@ -84,7 +84,13 @@ fn looked_up_columns(graph: &v1::JobGraph) -> Vec<String> {
 }
 
 fn cuts(graph: &v1::JobGraph, column: &str) -> bool {
-    calls(graph, &format!("sql_cut({column},")) || calls(graph, &format!("sql_cut(\"{column}\","))
+    let cuts_parts = |text: &str, name: &str| {
+        let steps = text.split(&format!("sql_parts({name},")).skip(1).collect::<Vec<_>>();
+        steps.iter().any(|steps| steps.split(')').next().is_some_and(|steps| steps.contains("sql_cut|")))
+    };
+    [column.to_owned(), format!("\"{column}\"")].iter().any(|name| {
+        all_texts(graph).any(|text| text.contains(&format!("sql_cut({name},")) || cuts_parts(&text, name))
+    })
 }
 
 /// What old steps in the `manifest` add to the `verdicts` on a job: the sinks that would miss their rows,
@@ -129,14 +135,21 @@ pub(crate) fn advise_rollback(problem: &mut Problem) {
 /// The setting by which a sink has this column in its key. Only a stored graph has the keys that a
 /// submission has found in the target.
 fn key_with(stored: &v1::JobGraph, sink: &str, column: &str) -> Option<&'static str> {
-    let placeholder = format!("{{{column}}}");
+    let placeholders = [format!("{{{column}}}"), format!("{{{column}:")];
+    let has_column = |template: &str| placeholders.iter().any(|placeholder| template.contains(placeholder));
     KEYS_OF_SINKS.into_iter().find(|&name| {
         setting(stored, sink, name).into_iter().flat_map(texts).any(|text| match name {
-            // A command of Redis has its key as the second word.
-            "commands" => text.split_whitespace().nth(1).is_some_and(|key| key.contains(&placeholder)),
-            _ => text == column || text.contains(&placeholder),
+            "commands" => has_column(entry_of_command(&text)),
+            _ => text == column || has_column(&text),
         })
     })
+}
+
+/// The part of a command of Redis that says which entry it writes. The commands that SQL makes have a key in
+/// quotes, and then values. In any other, a member or a field may follow the key.
+fn entry_of_command(command: &str) -> &str {
+    let after_quote = command.strip_prefix("HSET \"").or(command.strip_prefix("SET \""));
+    after_quote.and_then(|rest| rest.split_once("\" ")).map_or(command, |(key, _)| key)
 }
 
 fn time_in_key(stored: &v1::JobGraph, sink: &PlannedOperator) -> Option<Problem> {
@@ -158,9 +171,13 @@ fn setting(graph: &v1::JobGraph, uid: &str, name: &str) -> Option<Value> {
 
 /// Whether a setting of any operator has this part of a call.
 fn calls(graph: &v1::JobGraph, call: &str) -> bool {
-    graph.operators.iter().any(|operator| {
-        let settings = convert::struct_to_map(operator.settings.clone()).unwrap_or_default();
-        settings.into_values().flat_map(texts).any(|text| text.contains(call))
+    all_texts(graph).any(|text| text.contains(call))
+}
+
+/// The texts in the settings of all operators.
+fn all_texts(graph: &v1::JobGraph) -> impl Iterator<Item = String> {
+    graph.operators.iter().flat_map(|operator| {
+        convert::struct_to_map(operator.settings.clone()).unwrap_or_default().into_values().flat_map(texts)
     })
 }
 
@@ -209,6 +226,8 @@ mod tests {
             ("primary_key", "at", true),
             ("commands", "HSET \"trips:{id}:{at}\" km {km}", true),
             ("commands", "HSET \"trips:{id}\" at {at}", false),
+            ("commands", "SET \"all trips:{at:ms}\" {*}", true),
+            ("commands", "ZADD trips {km} {at}", true),
             ("path", "at", false),
         ] {
             let found = key_with(&graph(&[("out", name, value)]), "out", "at");
@@ -225,6 +244,8 @@ mod tests {
         };
         let stored = with_step("since, sql_cut(other, 0)");
         assert!(has_old_steps(&stored, &with_step("sql_cut(since, 3), sql_cut(other, 0)")));
+        assert!(has_old_steps(&stored, &with_step("sql_parts(since, '', 'sql_cut|3')")));
+        assert!(!has_old_steps(&stored, &with_step("sql_parts(since, 'a'), sql_parts(b, 'sql_cut|3')")));
         assert!(!has_old_steps(&with_step("since"), &stored));
     }
 
