@@ -171,6 +171,12 @@ fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
     match (function.name(), call.args.as_mut_slice()) {
         ("date_part", [part, _])
             if literal_text(part).is_some_and(|part| part.to_lowercase().contains("epoch")) => {}
+        ("date_part", [part, time])
+            if literal_text(part).is_some_and(|part| part.to_lowercase().contains("timezone"))
+                && has_named_zone(&time.get_type(schema)?) =>
+        {
+            return plan_err!("date_part cannot give the offset of a named zone; write to_char(x, '%:z')");
+        }
         ("date_part", [_, time]) | ("to_date" | "to_time" | "to_local_time", [time])
             if has_named_zone(&time.get_type(schema)?) =>
         {

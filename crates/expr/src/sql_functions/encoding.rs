@@ -8,12 +8,12 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{ArrayRef, BinaryArray};
 use arrow_schema::DataType;
+use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use datafusion_common::{Result, exec_datafusion_err};
 use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use aws_lc_rs::digest;
 use sha2::Sha224;
 use weir_core::hex;
 

@@ -253,6 +253,7 @@ fn every_use_of_a_zone_has_the_current_rules() {
         (&format!("CAST(date_part('epoch', {winter}) AS BIGINT)"), "1797059400"),
         (&format!("to_local_time({winter})"), "2026-12-12T00:10:00Z"),
         (&format!("to_char({winter}, '%H:%M')"), "00:10"),
+        (&format!("to_char({winter}, '%:z')"), "-07:00"),
         (&in_utc(format!("date_trunc('day', {winter})")), "2026-12-12T07:00:00Z"),
         (&in_utc(format!("{autumn} + INTERVAL '2' DAY")), "2026-11-02T19:00:00Z"),
         (&in_utc(format!("{winter} - INTERVAL '11' MONTH")), "2026-01-12T08:10:00Z"),
@@ -265,6 +266,7 @@ fn every_use_of_a_zone_has_the_current_rules() {
     for refused in [
         format!("array_to_string([{winter}], ',')"),
         format!("CAST([{winter}] AS STRING)"),
+        format!("date_part('timezone_hour', {winter})"),
         format!("arrow_cast({winter}, 'Date32')"),
     ] {
         let found = values(&refused);

@@ -5,12 +5,12 @@
 
 use std::ops::RangeInclusive;
 
+use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use openssl::hash::MessageDigest;
 use rdkafka::ClientConfig;
-use aws_lc_rs::{digest, hmac};
 
 use super::{Unserved, require};
 use crate::login::{self, Login, renewal, salted};

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chrono::DateTime;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use aws_lc_rs::{digest, hmac};
 use weir_connector_api::{OperatorError, Result};
 use weir_core::error::report;
 use weir_core::hex;
