@@ -110,7 +110,8 @@ fn nullability_stays_what_it_is() {
         ("CASE WHEN price > 0 THEN 'a' ELSE 'b' END = 'a'", true),
         ("CASE WHEN id > 0 THEN true ELSE false END", false),
         (
-            "CASE WHEN price > 0 THEN id > 1 WHEN price < 0 THEN id > 2 WHEN moving THEN id > 3 ELSE false END",
+            "CASE WHEN price > 0 THEN id > 1 WHEN price < 0 THEN id > 2 WHEN moving THEN id > 3 \
+             ELSE false END",
             false,
         ),
         ("CASE WHEN price IS NOT NULL THEN price ELSE 0 END", false),
