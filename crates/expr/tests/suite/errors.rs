@@ -245,9 +245,9 @@ fn types() {
             id[1]
                 array_element does not support type Int64
             regexp_like(name, '(')
-                regex parse error: ( ^ error: unclosed group
+                Regular expression did not compile: regex parse error: ( ^ error: unclosed group
             name ~ '('
-                regex parse error: ( ^ error: unclosed group
+                Regular expression did not compile: regex parse error: ( ^ error: unclosed group
         "#]],
     );
 }

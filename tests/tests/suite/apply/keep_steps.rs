@@ -12,6 +12,8 @@ INSERT INTO ids SELECT id FROM (
   SELECT *, ROW_NUMBER() OVER (PARTITION BY ts ORDER BY seen) AS n FROM pings) WHERE n = 1;
 ";
 const CUT: (&str, &str) = ("TIMESTAMP(6)", "TIMESTAMP(3)");
+/// A new release changes how the source is planned, and leaves the type of a sink's key as it is.
+const CUT_SOURCE: (&str, &str) = ("TIMESTAMP(6), seen", "TIMESTAMP(3), seen");
 const KEEP: [&str; 2] = ["-D", "execution.state-recovery.keep-steps=true"];
 const ADVICE: &str = "set 'execution.state-recovery.keep-steps' to 'true'";
 
@@ -87,14 +89,14 @@ fn sink_with_a_whole_time_in_its_key_is_refused_and_keeps_its_keys_with_its_step
     assert!(whole_key.contains("00:00:00.001001"), "{whole_key}");
     site.run("checkpoint orders").unwrap();
 
-    refuses(site.apply(&[CUT], &[]), "its key has the time 'ts'");
-    says(site.apply(&[CUT], &KEEP), "Revision 2 runs");
+    refuses(site.apply(&[CUT_SOURCE], &[]), "its key has the time 'ts'");
+    says(site.apply(&[CUT_SOURCE], &KEEP), "Revision 2 runs");
     send(&site, 1, "1,2026-01-01 00:00:00.001001\n");
     assert_eq!(keys_of(&broker, &[0, 1])[1], whole_key);
 
     // The order in which two files are read again is open.
     std::fs::remove_file(site.directory.path().join("out-in/0.csv")).unwrap();
-    says(site.apply(&[CUT], &["--fresh"]), "Revision 3 runs");
+    says(site.apply(&[CUT_SOURCE], &["--fresh"]), "Revision 3 runs");
     let cut_key = keys_of(&broker, &[0, 1, 1]).remove(2);
     assert!(cut_key.contains("00:00:00.001") && cut_key != whole_key, "{cut_key}");
 }
@@ -120,14 +122,12 @@ fn rebuild_replaces_whole_times_in_the_keys_of_a_sink_after_a_refused_apply_or_r
            'key.format' = 'json', 'value.format' = 'json');
          INSERT INTO counts SELECT ts, COUNT(*) FROM pings GROUP BY ts;",
     );
-    // A new release changes how the source is planned, and leaves the type of the sink's key as it is.
-    let cut = [("TIMESTAMP(6), seen", "TIMESTAMP(3), seen")];
     let rebuild = ["--rebuild", "--probation", "0 s"];
     send(&site, 0, "0,2026-01-01 00:00:00.001001\n1,2026-01-01 00:00:00.001002\n");
     has_counts(&site, &broker, &[1, 1]);
 
-    refuses(site.apply(&cut, &[]), "its key has the time 'ts'");
-    says(site.apply(&cut, &rebuild), "Revision 2 runs");
+    refuses(site.apply(&[CUT_SOURCE], &[]), "its key has the time 'ts'");
+    says(site.apply(&[CUT_SOURCE], &rebuild), "Revision 2 runs");
     has_counts(&site, &broker, &[2]);
 
     // Like one that 0.3 ran on the steps of 0.2, revision 2 now cuts the times that the state has whole.
