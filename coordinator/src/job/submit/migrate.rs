@@ -139,17 +139,32 @@ fn key_with(stored: &v1::JobGraph, sink: &str, column: &str) -> Option<&'static 
     let has_column = |template: &str| placeholders.iter().any(|placeholder| template.contains(placeholder));
     KEYS_OF_SINKS.into_iter().find(|&name| {
         setting(stored, sink, name).into_iter().flat_map(texts).any(|text| match name {
-            "commands" => has_column(entry_of_command(&text)),
+            "commands" => names_of_entry(&text).into_iter().any(has_column),
             _ => text == column || has_column(&text),
         })
     })
 }
 
-/// The part of a command of Redis that says which entry it writes. The commands that SQL makes have a key in
-/// quotes, and then values. In any other, a member or a field may follow the key.
-fn entry_of_command(command: &str) -> &str {
-    let after_quote = command.strip_prefix("HSET \"").or(command.strip_prefix("SET \""));
-    after_quote.and_then(|rest| rest.split_once("\" ")).map_or(command, |(key, _)| key)
+/// The words of a command of Redis that say which entry it writes: its key, and its fields or members.
+fn names_of_entry(command: &str) -> Vec<&str> {
+    let mut words = Vec::new();
+    for (at, piece) in command.split('"').enumerate() {
+        let is_quoted = at % 2 == 1;
+        if is_quoted {
+            words.push(piece);
+        } else {
+            words.extend(piece.split_whitespace());
+        }
+    }
+    let [verb, key, rest @ ..] = words.as_slice() else { return Vec::new() };
+    let mut names = vec![*key];
+    match verb.to_uppercase().as_str() {
+        "HSET" | "HINCRBY" | "HINCRBYFLOAT" => names.extend(rest.iter().step_by(2)),
+        "ZADD" | "ZINCRBY" | "GEOADD" => names.extend(rest.last()),
+        "HDEL" | "ZREM" => names.extend(rest),
+        _ => {}
+    }
+    names
 }
 
 fn time_in_key(stored: &v1::JobGraph, sink: &PlannedOperator) -> Option<Problem> {
@@ -228,6 +243,9 @@ mod tests {
             ("commands", "HSET \"trips:{id}\" at {at}", false),
             ("commands", "SET \"all trips:{at:ms}\" {*}", true),
             ("commands", "ZADD trips {km} {at}", true),
+            ("commands", "ZADD seen {at:ms} {id}", false),
+            ("commands", "HSET \"trips:{id}\" {at} {km}", true),
+            ("commands", "SET last:{id} {at}", false),
             ("path", "at", false),
         ] {
             let found = key_with(&graph(&[("out", name, value)]), "out", "at");
