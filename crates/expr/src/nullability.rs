@@ -72,11 +72,11 @@ fn is_call_nullable(call: &ScalarFunctionExpr, schema: &Schema) -> Result<bool> 
     }
 }
 
-/// `date_part` gives null for a length of time that has more of the unit than an `INT` holds.
+/// `date_part` gives null for a length of time that has more of the unit than its result holds.
 fn may_overflow(part: &Arc<dyn PhysicalExpr>, time: &DataType) -> bool {
     let part = constant(part).and_then(|part| part.try_as_str().flatten()).unwrap_or_default().to_lowercase();
-    matches!(time, DataType::Duration(_) | DataType::Interval(_))
-        && !["epoch", "day", "week"].iter().any(|safe| part.contains(safe))
+    let always_fits = ["epoch", "d", "day", "days", "w", "week", "weeks"].contains(&part.as_str());
+    matches!(time, DataType::Duration(_)) && !always_fits
 }
 
 fn is_case_nullable(case: &CaseExpr, schema: &Schema) -> Result<bool> {

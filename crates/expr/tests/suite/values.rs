@@ -125,7 +125,8 @@ fn nullability_stays_what_it_is() {
         ("date_part('hour', dateTime)", false),
         ("date_part('hour', dateTime) + 1", false),
         ("CAST(CAST(date_part('hour', dateTime) AS DOUBLE) AS STRING)", false),
-        ("date_part('second', dateTime - from_epoch_millis(id))", true),
+        ("date_part('second', dateTime - TIMESTAMP '2020-01-01 00:00:00')", true),
+        ("date_part('d', dateTime - TIMESTAMP '2020-01-01 00:00:00')", false),
         ("date_part('hour', from_epoch_millis(price))", true),
     ] {
         let expression = Expression::compile(sql, &schema).expect(sql);
