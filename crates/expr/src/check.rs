@@ -95,10 +95,6 @@ impl Check<'_> {
             Expr::IsJson { .. } => {
                 Err(ExpressionError::not_allowed("IS JSON", "only SQL scripts have this test"))
             }
-            Expr::Like { .. } | Expr::ILike { .. } => {
-                end_escape(expr);
-                Ok(())
-            }
             Expr::Substring { .. } => {
                 substring(expr);
                 Ok(())
@@ -280,12 +276,4 @@ fn take(expr: &mut Expr) -> Expr {
 
 fn nothing() -> Expr {
     Expr::Value(Value::Null.into())
-}
-
-/// In `a LIKE p ESCAPE '!' = TRUE`, sqlparser takes `'!' = TRUE` for the escape, but the `LIKE` is compared.
-fn end_escape(expr: &mut Expr) {
-    let (Expr::Like { escape_char, .. } | Expr::ILike { escape_char, .. }) = expr else { return };
-    let Some(Expr::BinaryOp { left, op, right }) = escape_char.as_deref().cloned() else { return };
-    *escape_char = Some(left);
-    *expr = Expr::BinaryOp { left: Box::new(take(expr)), op, right };
 }

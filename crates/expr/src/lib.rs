@@ -24,6 +24,7 @@
 mod aggregate;
 mod area;
 mod error;
+mod escape;
 mod expression;
 mod function;
 mod items;
@@ -59,6 +60,7 @@ mod bounded;
 pub use aggregate::{AddedAggregate, AggregateCode, CARRIED_AGGREGATE, UserCall};
 pub use area::{Area, Position};
 pub use error::{EvaluationError, ExpressionError, constant_failure};
+pub use escape::end_escapes;
 pub use expression::{Expression, RowResults};
 pub use function::{Function, FunctionError, FunctionType, NullHandling};
 pub use items::{AggregateCall, SelectItem, aggregate_call, order_item, select_item};

@@ -2,7 +2,7 @@
 //! `expression` and `items`. It must not know types or functions.
 
 use arrow_schema::Schema;
-use datafusion_sql::sqlparser::ast::{Expr, OrderByExpr, SelectItem};
+use datafusion_sql::sqlparser::ast::{Expr, OrderByExpr, SelectItem, Visit, VisitMut};
 use datafusion_sql::sqlparser::dialect::GenericDialect;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
@@ -10,7 +10,7 @@ use datafusion_sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use crate::error::ExpressionError;
 use crate::registry::{Lookup, Registry};
 use crate::stack::part_count;
-use crate::{DEPTH_MAX, TEXT_BYTES_MAX, depth};
+use crate::{DEPTH_MAX, TEXT_BYTES_MAX, depth, end_escapes};
 
 static DIALECT: GenericDialect = GenericDialect {};
 
@@ -22,9 +22,9 @@ const REST_CHARS_MAX: usize = 40;
 /// Parses one expression.
 pub(crate) fn expression(sql: &str, schema: &Schema, registry: &Registry) -> Result<Expr, ExpressionError> {
     let mut parser = parser(tokens(sql, schema, registry)?);
-    let expr = parser.parse_expr().map_err(syntax)?;
+    let mut expr = parser.parse_expr().map_err(syntax)?;
     finish(&parser, sql)?;
-    depth::check_tree(&expr)?;
+    regroup(&mut expr)?;
     Ok(expr)
 }
 
@@ -39,9 +39,9 @@ pub(crate) fn select_item(
     let before_last = tokens.iter().map(|t| &t.token).filter(|token| is_mark(token)).nth_back(1);
     let has_as = matches!(before_last, Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("as"));
     let mut parser = parser(tokens);
-    let item = parser.parse_select_item().map_err(syntax)?;
+    let mut item = parser.parse_select_item().map_err(syntax)?;
     finish(&parser, sql)?;
-    depth::check_tree(&item)?;
+    regroup(&mut item)?;
     if let SelectItem::ExprWithAlias { alias, .. } = &item
         && !has_as
     {
@@ -61,10 +61,17 @@ pub(crate) fn order_item(
     registry: &Registry,
 ) -> Result<OrderByExpr, ExpressionError> {
     let mut parser = parser(tokens(sql, schema, registry)?);
-    let item = parser.parse_order_by_expr().map_err(syntax)?;
+    let mut item = parser.parse_order_by_expr().map_err(syntax)?;
     finish(&parser, sql)?;
-    depth::check_tree(&item)?;
+    regroup(&mut item)?;
     Ok(item)
+}
+
+/// Mends sqlparser's grouping, and refuses a tree that is too deep before or after that.
+fn regroup(tree: &mut (impl Visit + VisitMut)) -> Result<(), ExpressionError> {
+    depth::check_tree(&*tree)?;
+    end_escapes(tree);
+    depth::check_tree(&*tree)
 }
 
 fn tokens(sql: &str, schema: &Schema, registry: &Registry) -> Result<Vec<TokenWithSpan>, ExpressionError> {

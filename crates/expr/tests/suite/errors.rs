@@ -664,6 +664,7 @@ fn depth_is_bounded() {
         format!("id = 1{}", " OR id = 1".repeat(1500)),
         nested("(", "id", " + 1)", 60),
         format!("id{}", " + then".repeat(2000)),
+        format!("name{}", format!(" LIKE 'a' ESCAPE '!'{}", " = then".repeat(30)).repeat(30)),
     ];
     for sql in refused {
         let shown: String = sql.chars().take(40).collect();

@@ -91,7 +91,16 @@ fn operators_group_as_in_sql() {
     check(&[
         ("id IS DISTINCT FROM 1 AND id < 3", "false | true | false"),
         ("CAST(id AS STRING) LIKE '1' ESCAPE '\\' = FALSE", "false | true"),
+        ("CAST(id AS STRING) LIKE '1' ESCAPE '\\' IN (TRUE) = FALSE", "false | true"),
+        ("CAST(id AS STRING) LIKE '1' ESCAPE '\\' BETWEEN FALSE AND FALSE", "false | true"),
+        ("CAST(id AS STRING) ILIKE '1' ESCAPE '\\' = ANY([TRUE])", "true | false"),
+        ("CAST(id AS STRING) LIKE '1' ESCAPE '\\'::INT", "1 | 0"),
     ]);
+}
+
+#[test]
+fn the_remedy_for_where_in_a_call_gives_the_value() {
+    check(&[("CASE WHEN id = 1 THEN mod(7, 2) ELSE 0 END", "1 | 0")]);
 }
 
 #[test]

@@ -208,16 +208,20 @@ impl Reader {
     }
 
     /// Reads what sqlparser can read, and refuses it if it is too deep to be walked.
-    fn bounded<T: Visit>(
+    fn bounded<T: Visit + sql::VisitMut>(
         &mut self,
         read: impl FnOnce(&mut Parser<'static>) -> std::result::Result<T, sqlparser::parser::ParserError>,
     ) -> Result<T> {
         let position = self.position();
-        let read = read(&mut self.parser).map_err(|error| syntax::problem(error).or_at(position))?;
-        match read.visit(&mut Depth(0)) {
-            ControlFlow::Continue(()) => Ok(read),
+        let check_depth = |tree: &T| match Visit::visit(tree, &mut Depth(0)) {
+            ControlFlow::Continue(()) => Ok(()),
             ControlFlow::Break(()) => Err(too_deep(position)),
-        }
+        };
+        let mut tree = read(&mut self.parser).map_err(|error| syntax::problem(error).or_at(position))?;
+        check_depth(&tree)?;
+        weir_expr::end_escapes(&mut tree);
+        check_depth(&tree)?;
+        Ok(tree)
     }
 
     fn expression(&mut self) -> Result<Expr> {

@@ -291,10 +291,27 @@ fn projections_that_double_a_value_do_not_double_its_text() {
 }
 
 #[test]
+fn escape_ends_after_its_character_in_queries_and_computed_columns() {
+    let matches = "s LIKE 'a!%' ESCAPE '!'";
+    for script in [
+        "SELECT k FROM a WHERE ~ IN (SELECT w > 0 FROM b)",
+        "SELECT k FROM a WHERE ~ = ANY (SELECT w > 0 FROM b)",
+        "CREATE TABLE c (s STRING, x AS ~ = TRUE) WITH ('connector' = 'datagen');\nSELECT x FROM c",
+    ] {
+        let plan = |operand: &str| outcome(&declared(), &script.replace('~', operand));
+        let expected = plan(&format!("({matches})"));
+        assert!(!expected[0].starts_with('!'), "{expected:?}");
+        assert_eq!(plan(matches), expected);
+    }
+}
+
+#[test]
 fn deep_nesting_is_refused_and_overflows_no_stack() {
     let subqueries = format!("{}SELECT 1{}", "SELECT * FROM (".repeat(5_000), ")".repeat(5_000));
     let sum = format!("SELECT {}1", "1 + ".repeat(20_000));
-    for (query, reason) in [(subqueries, "100 parentheses"), (sum, "1000 operators in one chain")] {
+    let escapes = format!("SELECT s{} FROM a", format!(" LIKE s ESCAPE '!'{}", " = s".repeat(40)).repeat(40));
+    let chain = "1000 operators in one chain";
+    for (query, reason) in [(subqueries, "100 parentheses"), (sum, chain), (escapes, chain)] {
         let lines = outcome(&declared(), &query);
         assert!(lines[0].contains(reason), "{lines:?}");
     }

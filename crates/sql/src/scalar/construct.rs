@@ -122,25 +122,19 @@ fn predicate(expr: &Expr, scope: &mut dyn Scope, zone: &str) -> Result<Scalar> {
                 Expr::ILike { .. } => "ILIKE",
                 _ => "SIMILAR TO",
             };
-            // In `a LIKE p ESCAPE '!' = TRUE`, sqlparser takes `'!' = TRUE` for the escape.
-            let (escape, rest) = match escape_char.as_deref() {
-                Some(Expr::BinaryOp { left, op, right }) => (Some(&**left), Some((op, right))),
-                escape => (escape, None),
-            };
-            let escape = match escape {
+            let escape = match escape_char.as_deref() {
                 Some(Expr::Value(value)) => value.clone().into_string(),
                 _ => None,
             };
             if escape_char.is_some() && escape.is_none() {
-                return refuse("ESCAPE takes one character in quotes, such as ESCAPE '!'");
+                return refuse(
+                    "ESCAPE takes one character in quotes, such as ESCAPE '!'; if BETWEEN SYMMETRIC follows, \
+                     put the test of the pattern in parentheses",
+                );
             }
             let matches =
                 compare::matches(lower(text, scope)?, operator, lower(pattern, scope)?, escape.as_deref())?;
-            let matches = if *negated { fill("(NOT {})", &[&matches], SqlType::Boolean) } else { matches };
-            match rest {
-                Some((op, right)) => apply(matches, op, vec![lower(right, scope)?], zone),
-                None => Ok(matches),
-            }
+            Ok(if *negated { fill("(NOT {})", &[&matches], SqlType::Boolean) } else { matches })
         }
         Expr::AtTimeZone { .. } => {
             refuse("Flink's SQL has no AT TIME ZONE; use CONVERT_TZ or table.local-time-zone")

@@ -51,7 +51,8 @@ impl Scope for Columns {
 
 fn parsed(text: &str) -> Result<Expr> {
     let mut parser = syntax::parser(syntax::tokenize(text)?);
-    let expr = parser.parse_expr()?;
+    let mut expr = parser.parse_expr()?;
+    weir_expr::end_escapes(&mut expr);
     parser.expect_token(&Token::EOF)?;
     Ok(expr)
 }

@@ -257,7 +257,9 @@ pub(super) fn expression(reader: &mut Reader<'_>) -> Result<Expr> {
             format!("this has more than {EXPRESSION_TOKENS_MAX} words and signs: compute it in a view");
         return Err(SqlProblem::new(reader.position(), reason));
     }
-    Ok(reader.parser.parse_expr()?)
+    let mut expr = reader.parser.parse_expr()?;
+    weir_expr::end_escapes(&mut expr);
+    Ok(expr)
 }
 
 fn typed(reader: &mut Reader<'_>, name: &Name) -> Result<Definition> {
