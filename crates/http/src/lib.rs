@@ -141,6 +141,7 @@ impl Builder {
     }
 }
 
+/// Only a client can tell: its verifier skips damaged certificates, and on macOS it reads no files.
 /// Only a yes is remembered, so that certificates which are installed later need no restart.
 fn system_has_authorities() -> bool {
     static FOUND: OnceLock<()> = OnceLock::new();

@@ -135,13 +135,17 @@ async fn private_authority_is_trusted_only_where_it_is_named() {
 /// Runs two other tests in a process of their own, since the environment names the system's authorities.
 #[test]
 fn machine_without_authorities_has_plain_http_and_private_ones() {
-    let output = Command::new(std::env::current_exe().unwrap())
-        .args(["private_authority_is_trusted_only", "redirect_is_followed_only"])
-        .env("SSL_CERT_FILE", "/dev/null")
-        .env_remove("SSL_CERT_DIR")
-        .output()
-        .unwrap();
-    has(&String::from_utf8_lossy(&output.stdout), &["ok. 2 passed"]);
+    for content in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
+        let store = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&store, content).unwrap();
+        let output = Command::new(std::env::current_exe().unwrap())
+            .args(["private_authority_is_trusted_only", "redirect_is_followed_only"])
+            .env("SSL_CERT_FILE", store.path())
+            .env_remove("SSL_CERT_DIR")
+            .output()
+            .unwrap();
+        has(&String::from_utf8_lossy(&output.stdout), &["ok. 2 passed"]);
+    }
 }
 
 #[tokio::test]
