@@ -25,14 +25,17 @@ fn server(cloud: Cloud, endpoint: &str, environment: &S3Environment) -> Server {
     Server::of(cloud, CONTAINER, (&options(endpoint), environment)).unwrap().unwrap()
 }
 
-fn connected(url: &str, endpoint: &str, variables: &str) -> Result<BucketClient, S3Error> {
-    let second = Duration::from_secs(1);
-    let limits = RequestLimits {
-        call_deadline: second,
-        request_timeout: second,
-        connect_timeout: second,
+fn limits(time: Duration) -> RequestLimits {
+    RequestLimits {
+        call_deadline: time,
+        request_timeout: time,
+        connect_timeout: time,
         requests_in_flight_max: 1,
-    };
+    }
+}
+
+fn connected(url: &str, endpoint: &str, variables: &str) -> Result<BucketClient, S3Error> {
+    let limits = limits(Duration::from_secs(1));
     connect(url, (&options(endpoint), &environment(variables)), &limits)
 }
 
@@ -156,13 +159,7 @@ async fn listing_of_a_missing_bucket_is_no_missing_file() {
             connection.write_all(answer.as_bytes()).await.unwrap();
         }
     });
-    let minute = Duration::from_secs(60);
-    let limits = RequestLimits {
-        call_deadline: minute,
-        request_timeout: minute,
-        connect_timeout: minute,
-        requests_in_flight_max: 1,
-    };
+    let limits = limits(Duration::from_secs(60));
     let options = S3Options { endpoint: Some(endpoint.clone()), path_style: true, ..options(&endpoint) };
     let keys = environment("AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=test AZURE_STORAGE_KEY=a2V5");
     for url in ["s3://bucket".to_owned(), "gs://bucket".to_owned(), format!("abfss://{CONTAINER}")] {
