@@ -1,12 +1,13 @@
 """Processes and servers on loopback: starting them, waiting for them, and what the system counts of them."""
 
 import os
+import random
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from socketserver import BaseServer
@@ -17,12 +18,14 @@ ROOT = Path(__file__).resolve().parents[2]
 JOBS = ROOT / "bench/jobs"
 HOST = "127.0.0.1"
 PATIENCE_S = 600
+# Linux gives higher ports to outgoing connections, which could take one before its server has started.
+SERVER_PORTS = range(20_000, 32_000)
 BEGAN = time.monotonic()
 
 type Process = subprocess.Popen[bytes]
 
-# A port stays free until its server has started, so the system may offer it again.
-given_ports: set[int] = set()
+# As in the tests, the UDP port of the same number is the lock of a port whose server has yet to start.
+port_locks = ExitStack()
 
 
 class BenchError(Exception):
@@ -43,15 +46,16 @@ def until(what: str, is_so: Callable[[], object], interval_s: float = 0.05) -> N
 
 
 def free_port() -> int:
-    """A port of the loopback interface that is free, as is the next one."""
+    """A port of the loopback interface that is free, as is the next one. Both stay reserved for this process."""
     while True:
-        with socket.socket() as first, socket.socket() as second, suppress(OSError, OverflowError):
-            first.bind((HOST, 0))
-            port: int = first.getsockname()[1]
-            second.bind((HOST, port + 1))
-            if given_ports.isdisjoint({port, port + 1}):
-                given_ports.update({port, port + 1})
-                return port
+        port = random.choice(SERVER_PORTS)
+        with ExitStack() as locks, suppress(OSError):
+            for number in (port, port + 1):
+                locks.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, number))
+                with socket.socket() as probe:
+                    probe.bind((HOST, number))
+            port_locks.push(locks.pop_all())
+            return port
 
 
 @contextmanager
