@@ -135,7 +135,11 @@ fn rebuild_replaces_whole_times_in_the_keys_of_a_sink_after_a_refused_apply_or_r
     has_counts(&site, &broker, &[1, 1]);
     let refusal = site.run("rollback orders --to 2").unwrap_err();
     assert!(refusal.contains("roll back with --rebuild") && !refusal.contains(ADVICE), "{refusal}");
-    says(site.run("rollback orders --to 2 --rebuild"), "Revision 4 runs");
-    send(&site, 1, "2,2026-01-01 00:00:00.001003\n3,2026-01-01 00:00:00.002001\n");
-    has_counts(&site, &broker, &[1, 3]);
+    says(site.apply(&[CUT_SOURCE], &[KEEP.as_slice(), &["--probation", "0 s"]].concat()), "Revision 4 runs");
+    send(&site, 1, "2,2026-01-01 00:00:00.001002\n");
+    has_counts(&site, &broker, &[1, 2]);
+
+    says(site.run("rollback orders --to 2 --rebuild"), "Revision 5 runs");
+    send(&site, 2, "3,2026-01-01 00:00:00.001003\n4,2026-01-01 00:00:00.002001\n");
+    has_counts(&site, &broker, &[1, 4]);
 }
