@@ -4,7 +4,7 @@
 use weir_connector_api::Registry;
 use weir_core::Problem;
 use weir_core::error::report;
-use weir_graph::config::BUDGET_KEYS;
+use weir_graph::config::{BUDGET_KEYS, BUDGET_SHARE};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, PlannedOperator};
 use weir_proto::{convert, v1};
@@ -73,10 +73,10 @@ pub(super) fn check_restore(plan: &JobPlan, registry: &Registry) -> Result<(), V
 }
 
 /// The graph with an error budget that allows no bad record, if it replaces rows and has no budget of its
-/// own. A cast that fails on each row would otherwise empty the table.
+/// own. In a job with a sink for its letters, a cast that fails on each row would otherwise empty the table.
 fn with_strict_budget(job: &PreparedJob, registry: &Registry) -> Option<v1::JobGraph> {
     replacing_sink(&job.plan, registry)?;
-    if job.graph.config.contains_key(&format!("{BUDGET_KEYS}share")) {
+    if job.graph.config.contains_key(BUDGET_SHARE) {
         return None;
     }
     let mut graph = job.graph.clone();

@@ -127,6 +127,11 @@ impl Registry {
         Some(self.source(kind)?.configure(&Settings::new("", settings))?.describe())
     }
 
+    /// Whether the operator is a source that ends by itself.
+    pub fn is_source_bounded(&self, kind: &str, settings: &SettingsMap) -> bool {
+        self.describe_source(kind, settings).is_some_and(|source| source.is_bounded)
+    }
+
     /// The properties of a sink; `None` for another kind of operator, or for wrong settings.
     pub fn describe_sink(
         &self,

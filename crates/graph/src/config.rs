@@ -20,7 +20,7 @@ mod rewind;
 pub mod rocksdb;
 mod ttl;
 
-pub use budget::{BUDGET_KEYS, BudgetAction, ErrorBudget};
+pub use budget::{BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
 pub use keep_steps::KEEP_STEPS;
 pub use letters::{FAIL_ON_FIRST, LetterOptions, costs_data};
@@ -186,7 +186,7 @@ pub struct JobOptions {
     pub restart: RestartStrategy,
     /// `jobmanager.execution.failover-strategy`.
     pub failover: FailoverStrategy,
-    /// `dead-letters.budget.*`; `None` for any number of bad records.
+    /// `dead-letters.budget.*`; `None` if the job has no error budget.
     pub budget: Option<ErrorBudget>,
     /// `dead-letters.provenance`.
     pub has_provenance: bool,

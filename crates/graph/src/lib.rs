@@ -5,6 +5,7 @@
 //! code, SQL, the wire format or slots. What it needs to know about expressions and connectors it asks
 //! through the [`catalog`] trait.
 
+pub mod bad_records;
 pub mod call;
 pub mod catalog;
 mod changes;

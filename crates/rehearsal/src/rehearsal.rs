@@ -10,6 +10,8 @@ use weir_connector_api::Registry;
 use weir_core::Settings;
 use weir_core::error::report;
 use weir_core::settings::nearest;
+use weir_graph::bad_records::{SHARE_OF_REPLAYS, needs_every_record};
+use weir_graph::config::BUDGET_SHARE;
 use weir_graph::join::JoinTiming;
 use weir_graph::plan::PlannedRole;
 use weir_graph::topology::ALL_DEAD_LETTERS;
@@ -59,6 +61,7 @@ impl Rehearsal {
         job.config.retain(|key, _| !DIRECTORY_KEYS.contains(&key.as_str()));
         let mut notes = if options.is_as_written { Vec::new() } else { without_idleness(&mut job) };
         let mut plan = checked_plan(&job, catalog)?;
+        pass_bad_records_of_stream(&mut job, &plan, registry);
         let in_order = order::steps_in_order(&plan, &suspects::analyse(&plan, catalog));
         if options.is_paced() && !options.allows_any_order && !in_order.is_empty() {
             notes.push(order::fix(&mut job, &in_order));
@@ -330,6 +333,15 @@ impl Rehearsal {
         }
         ensure!(left.is_empty(), "remove these scratch places by hand:{left}");
         Ok(())
+    }
+}
+
+/// The fixed input of a stream ends, which must not make its stray bad records fatal.
+fn pass_bad_records_of_stream(job: &mut SubmittedJob, plan: &JobPlan, registry: &Registry) {
+    if plan.options.budget.is_none()
+        && !needs_every_record(plan, |source| registry.is_source_bounded(&source.kind, &source.settings))
+    {
+        job.config.insert(BUDGET_SHARE.to_owned(), SHARE_OF_REPLAYS.into());
     }
 }
 

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use weir_core::{EventTime, JobId, Value};
+use weir_graph::JobPlan;
+use weir_graph::bad_records::{SHARE_OF_REPLAYS, needs_every_record};
+use weir_graph::config::{BUDGET_KEYS, BUDGET_SHARE};
 use weir_graph::rebuild::{CEILING, NO_CEILING, PAUSED};
 use weir_proto::{convert, v1};
 
@@ -30,17 +33,21 @@ pub(super) struct Measure {
 }
 
 /// Plans a job that restores what it can use of `from`. Its state is not judged, since the build has made it.
+/// `revision` is the plan from which `graph` was derived.
 async fn helper(
     mut graph: v1::JobGraph,
+    revision: &JobPlan,
     from: Option<Stored>,
     context: &CoordinatorContext,
 ) -> Result<Helper, Rejection> {
     // With the job's own name, commands could not tell which of the two is meant.
     graph.name += " (rebuild)";
     // The serving run has spent its error budget on the bad records of the history already.
-    graph
-        .config
-        .retain(|key, _| !key.starts_with("job.autoscaler.") && !key.starts_with("dead-letters.budget."));
+    graph.config.retain(|key, _| !key.starts_with("job.autoscaler.") && !key.starts_with(BUDGET_KEYS));
+    let registry = &context.registry;
+    if !needs_every_record(revision, |source| registry.is_source_bounded(&source.kind, &source.settings)) {
+        graph.config.insert(BUDGET_SHARE.to_owned(), SHARE_OF_REPLAYS.to_owned());
+    }
     graph.config.insert("execution.checkpointing.aligned-checkpoint-timeout".to_owned(), "0".to_owned());
     let mut job = plan(graph, context).await?;
     let unclaimed = UnclaimedState::LeftOut;
@@ -66,12 +73,12 @@ pub(super) async fn next_round(
     built: Option<Stored>,
     context: &CoordinatorContext,
 ) -> Result<Helper, Rejection> {
-    let registry = &context.registry;
+    let (registry, revision) = (&context.registry, &design.job.plan);
     let mut graph = design.built();
     if let Some(cut) = &design.cut {
         let sources = graph.operators.iter_mut().filter(|operator| operator.inputs.is_empty());
         sources.for_each(|source| add_setting(source, PAUSED, Value::Bool(true)));
-        return helper(muted(graph, &design.job.plan, registry, true), Some(cut.clone()), context).await;
+        return helper(muted(graph, revision, registry, true), revision, Some(cut.clone()), context).await;
     }
     for source in design.replayed_in_rounds(context).await? {
         let settings = source.ask(source.replay.round_settings(source.request()), context).await?;
@@ -86,7 +93,7 @@ pub(super) async fn next_round(
             Value::Text(ceiling.map_or(NO_CEILING.to_owned(), |time| time.0.to_string())),
         );
     }
-    helper(muted(graph, &design.job.plan, registry, false), built, context).await
+    helper(muted(graph, revision, registry, false), revision, built, context).await
 }
 
 /// The operators that run in the tasks of the sources of a job.
@@ -157,5 +164,5 @@ pub(super) async fn reconciler(
     let part = scope::restricted(&revision.graph, &Uids::from_iter(build.operators.iter().cloned()));
     let graph = reconciling(&part, &revision.plan, &context.registry, &build.order.keep_rows);
     let graph = graph.ok_or_else(|| Rejection::of("the revision has no keyed sink".to_owned()))?;
-    helper(graph, Some(built), context).await
+    helper(graph, &revision.plan, Some(built), context).await
 }

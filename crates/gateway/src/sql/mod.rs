@@ -25,7 +25,6 @@ use weir_sql::{Position, PreparedJob, ResultStream, Session, SqlProblem, Step};
 
 use self::catalog::declare;
 pub(crate) use self::catalog::{NOT_ASKED, Planned, with_catalog};
-use self::left_out::StrictOperators;
 pub(crate) use self::protocol::{keep_for_editor, routes};
 use self::query::Query;
 pub(crate) use self::sessions::{Sessions, expire_sessions};
@@ -169,7 +168,7 @@ impl Run {
         let Some(job_id) = self.submit(call, &job, String::new()).await? else { return Ok(None) };
         let zone =
             TimeZone::parse(job.settings.time_zone()).ok_or_else(|| ApiError::internal("no time zone"))?;
-        Ok(Some(Query::new(call.cluster.clone(), job_id, result.columns, zone, StrictOperators::of(&job))))
+        Ok(Some(Query::new(call.cluster.clone(), job_id, result.columns, zone)))
     }
 
     /// The id of the job; `None` after recording why it was refused.

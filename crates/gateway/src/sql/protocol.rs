@@ -88,9 +88,7 @@ fn refusal(problems: Vec<weir_sql::SqlProblem>) -> ApiError {
 }
 
 /// Puts the query of the web editor into a session of its own. Returns the address of its first page.
-pub(crate) fn keep_for_editor(call: &Call, mut query: Query) -> Result<String> {
-    // The editor shows what was left out.
-    query.strict = Default::default();
+pub(crate) fn keep_for_editor(call: &Call, query: Query) -> Result<String> {
     let (handle, session) = call.gateway().sessions.open(call, Default::default(), EDITOR_IDLE_TIMEOUT)?;
     let operation = session.add(Operation::of_query(query))?;
     Ok(format!("/v2/sessions/{handle}/operations/{operation}/result/0?rowFormat=PLAIN_TEXT"))

@@ -10,7 +10,7 @@ use weir_proto::v1;
 use weir_sql::Column;
 use weir_sql::submission::RESULT_UID;
 
-use super::left_out::{LeftOut, StrictOperators};
+use super::left_out::LeftOut;
 use crate::cluster::Cluster;
 use crate::error::{ApiError, Result};
 
@@ -30,7 +30,6 @@ pub(crate) struct Query {
     pub(super) zone: TimeZone,
     pages: Option<Box<Streaming<v1::ResultPage>>>,
     is_complete: bool,
-    pub(super) strict: StrictOperators,
     pub(super) left_out: Option<Box<LeftOut>>,
     /// When its counters are read next, monotonic.
     count_at: Duration,
@@ -55,25 +54,9 @@ pub(super) fn has_finished(job: &v1::JobDetails) -> Result<bool> {
 }
 
 impl Query {
-    pub(super) fn new(
-        cluster: Cluster,
-        job_id: String,
-        columns: Vec<Column>,
-        zone: TimeZone,
-        strict: StrictOperators,
-    ) -> Query {
+    pub(super) fn new(cluster: Cluster, job_id: String, columns: Vec<Column>, zone: TimeZone) -> Query {
         let count_at = cluster.gateway.config.clock.monotonic() + COUNT_INTERVAL;
-        Query {
-            cluster,
-            job_id,
-            columns,
-            zone,
-            pages: None,
-            is_complete: false,
-            strict,
-            left_out: None,
-            count_at,
-        }
+        Query { cluster, job_id, columns, zone, pages: None, is_complete: false, left_out: None, count_at }
     }
 
     /// The next rows, which may be none; `None` after the last.
@@ -90,7 +73,7 @@ impl Query {
             self.count_at = now + COUNT_INTERVAL;
             // Rows go on without a leader.
             if let Some(Ok(job)) = gateway.within(ROWS_TIMEOUT, self.cluster.job(&self.job_id)).await {
-                self.count(&job)?;
+                self.count(&job);
             }
         }
         let Some(pages) = &mut self.pages else {
@@ -112,10 +95,8 @@ impl Query {
         }
     }
 
-    fn count(&mut self, job: &v1::JobDetails) -> Result<()> {
+    fn count(&mut self, job: &v1::JobDetails) {
         self.left_out = LeftOut::of(job).map(Box::new);
-        // The job's own failure says more.
-        if job.failure.is_some() { Ok(()) } else { self.strict.check(job) }
     }
 
     /// Asks the worker for the rows, if the sink has begun there.
@@ -144,7 +125,8 @@ impl Query {
         for _ in 0..END_POLLS_MAX {
             let job = self.cluster.job(&self.job_id).await?;
             if has_finished(&job)? {
-                return self.count(&job).map(|()| true);
+                self.count(&job);
+                return Ok(true);
             }
             self.cluster.gateway.config.clock.sleep(POLL_INTERVAL).await;
         }

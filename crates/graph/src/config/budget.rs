@@ -10,7 +10,8 @@ use super::{Key, duration, spelled};
 /// What the names of these keys begin with.
 pub const BUDGET_KEYS: &str = "dead-letters.budget.";
 
-const SHARE: &str = "dead-letters.budget.share";
+/// The key without which a job has no budget.
+pub const BUDGET_SHARE: &str = "dead-letters.budget.share";
 const WINDOW: &str = "dead-letters.budget.window";
 const THEN: &str = "dead-letters.budget.then";
 const LEAST: &str = "dead-letters.budget.min-bad-records";
@@ -22,10 +23,10 @@ const NONE: &str = "none";
 
 pub(super) const KEYS: &[Key] = &[
     Key {
-        name: SHARE,
+        name: BUDGET_SHARE,
         default: NONE,
-        doc: "The error budget: the share of records that may be bad (`0 %` to `100 %`). `none` allows any \
-              number.",
+        doc: "The error budget: the share of records that may be bad (`0 %` to `100 %`). With `none`, a job \
+              that ends fails at a bad record that no sink takes, and a stream goes on.",
     },
     Key { name: WINDOW, default: "10 min", doc: "The time over which the share is measured (from 1 s)." },
     Key {
@@ -75,14 +76,17 @@ impl ErrorBudget {
         };
         let bad_records_min = settings.integer(LEAST, 1..=1_000_000_000).unwrap_or(10) as u64;
         let text = settings
-            .get(SHARE)
+            .get(BUDGET_SHARE)
             .map(|value| value.as_text().map_or_else(|| value.to_string(), str::to_owned))?;
         if text.trim() == NONE {
             return None;
         }
         let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
         let Some(percent) = percent.filter(|percent| (0.0..=100.0).contains(percent)) else {
-            settings.problem(SHARE, format!("'{text}' is not a share of the records: write it like '1 %'"));
+            settings.problem(
+                BUDGET_SHARE,
+                format!("'{text}' is not a share of the records: write it like '1 %'"),
+            );
             return None;
         };
         Some(ErrorBudget { percent, window: window.max(Duration::from_secs(1)), then, bad_records_min })
@@ -95,7 +99,7 @@ impl ErrorBudget {
         };
         let then = if budget.then == BudgetAction::Fail { FAIL } else { ALARM };
         vec![
-            (SHARE, format!("{} %", budget.percent)),
+            (BUDGET_SHARE, format!("{} %", budget.percent)),
             (WINDOW, spelled(budget.window)),
             (THEN, then.to_owned()),
             (LEAST, budget.bad_records_min.to_string()),

@@ -1,5 +1,6 @@
 //! Plans whole jobs with a small catalog: which problems are reported, what is chained and what is exchanged.
 
+mod bad_records;
 mod joins;
 mod python_process;
 mod quality;

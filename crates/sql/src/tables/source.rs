@@ -33,8 +33,8 @@ fn warn_of_parse_errors(table: &Table, settings: &SessionSettings, job: &mut Job
     for (key, (value, position)) in &table.options {
         if key.ends_with(".ignore-parse-errors") && value.eq_ignore_ascii_case("false") && !is_fatal() {
             let reason = format!(
-                "table '{}': '{key}' = 'false' does not fail the job: a bad record becomes a dead letter. \
-                 To fail as Flink does, SET '{FAIL_ON_FIRST}' = 'true'",
+                "table '{}': '{key}' = 'false' does not fail the job if that is a stream, or has an error \
+                 budget or a table for dead letters. To fail as Flink does, SET '{FAIL_ON_FIRST}' = 'true'",
                 table.name
             );
             job.warn(SqlProblem::new(*position, reason));

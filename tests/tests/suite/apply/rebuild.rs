@@ -154,6 +154,19 @@ fn rewind_undoes_a_wrong_filter_and_a_rebuild_deletes_the_rows_that_vanish() {
 }
 
 #[test]
+fn rebuild_passes_the_stray_bad_records_of_a_stream() {
+    let broker = broker(&["in", "totals"]);
+    let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
+    produce(&broker, 0..20);
+    broker.produce("in", &[(0, "", Some("20,0,many"))]);
+    produce(&broker, 20..40);
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    has_sums(&broker, 0..40, |id| Some(amount(id)));
+    says(site.apply(&[("SUM(amount)", "SUM(2 * amount)")], &["--rebuild"]), "Revision 2 runs");
+    has_sums(&broker, 0..40, |id| Some(2 * amount(id)));
+}
+
+#[test]
 fn rebuild_corrects_a_decimal_that_only_loses_digits() {
     let broker = broker(&["in", "totals"]);
     let eighths = SUMS.replace("SUM(amount)", "CAST(SUM(amount) * 0.125 AS DECIMAL(9, 3))");

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use weir_connector_api::{BadRecord, OperatorMetrics, SplitEvent};
-use weir_core::{Batch, ErrorDomain, EventTime, OperatorUid, StreamElement};
-use weir_graph::Target;
-use weir_graph::config::{FAIL_ON_FIRST, LetterOptions, costs_data};
+use weir_connector_api::{BadRecord, OperatorMetrics, Registry, SplitEvent};
+use weir_core::{Batch, ErrorDomain, EventTime, OperatorUid, StreamElement, VertexId};
+use weir_graph::bad_records::needs_every_record;
+use weir_graph::config::{BUDGET_SHARE, FAIL_ON_FIRST, LetterOptions, costs_data};
+use weir_graph::{JobPlan, PlannedOperator, Target};
 use weir_operator_api::{Output, OutputTag};
 
 use super::{Call, Chain, PendingOutput};
@@ -27,6 +28,8 @@ pub(super) struct BadTreatment {
     is_fatal: bool,
     /// The operators whose bad records are never fatal.
     tolerated_uids: Vec<String>,
+    /// The operators whose bad records are fatal unless a sink takes them, because the job ends.
+    strict_uids: Vec<OperatorUid>,
     keeper: Option<Arc<LetterKeeper>>,
     /// The sources because of which no late row may be dropped.
     pub(super) unordered_sources: Vec<OperatorUid>,
@@ -50,6 +53,20 @@ impl Chain {
         self.bad_treatment.is_fatal = options.fails_on_first;
         self.bad_treatment.tolerated_uids.clone_from(&options.tolerated_uids);
         self.bad_treatment.keeper = keeper;
+    }
+
+    /// Lets a bad record that nothing takes fail the task, if the job needs every record.
+    pub(crate) fn refuse_lost_records(&mut self, plan: &JobPlan, vertex: VertexId, registry: &Registry) {
+        if !needs_every_record(plan, |source| registry.is_source_bounded(&source.kind, &source.settings)) {
+            return;
+        }
+        let ignores_parse_errors = |operator: &PlannedOperator| {
+            let source = registry.describe_source(&operator.kind, &operator.settings);
+            source.is_some_and(|source| source.ignores_parse_errors)
+        };
+        let operators = plan.vertices[vertex.index()].operators.iter();
+        let strict = operators.filter(|operator| !ignores_parse_errors(operator));
+        self.bad_treatment.strict_uids = strict.map(|operator| operator.uid.clone()).collect();
     }
 
     /// Lets a late row that nothing takes fail the task, because these sources cannot hold their watermark.
@@ -85,15 +102,25 @@ impl Chain {
 }
 
 /// The task fails here, and not the error budget later: by then a checkpoint could have passed the record.
-fn fatal(operator: &OperatorUid, record: &BadRecord) -> TaskError {
+fn fatal(operator: &OperatorUid, record: &BadRecord, fails_on_first: bool) -> TaskError {
     let position = record.position.map(|position| format!(":{position}")).unwrap_or_default();
     let place = record.source.as_ref().map(|source| format!(" at {source}{position}")).unwrap_or_default();
-    let what = format!("'{operator}' met a bad record{place}, and '{FAIL_ON_FIRST}' is set");
+    let what = format!("'{operator}' met a bad record{place}");
+    let reason = record.message.chars().take(REASON_CHARS_MAX).collect();
+    let chain = if fails_on_first {
+        vec![format!("{what}, and '{FAIL_ON_FIRST}' is set"), reason]
+    } else {
+        let remedy = format!(
+            "To go on without such records, keep them with 'dead_letters' (in SQL, 'dead-letters.table'), \
+             or drop them with '{BUDGET_SHARE}' = '100%'"
+        );
+        vec![what, reason, remedy]
+    };
     TaskError {
         code: record.code,
         domain: ErrorDomain::User,
         is_final: true,
-        chain: vec![what, record.message.chars().take(REASON_CHARS_MAX).collect()],
+        chain,
         operator: Some(operator.clone()),
         suspects: None,
     }
@@ -155,6 +182,7 @@ impl Output for ChainOutput<'_> {
         let Some(first) = bad.first() else { return };
         let (wall_us, now) = (self.chain.clock.wall_unix_us(), self.chain.clock.monotonic());
         let subtask = self.chain.subtask;
+        let is_taken = self.is_connected(OutputTag::DeadLetter);
         let node = &mut self.chain.nodes[self.node];
         node.metrics.count_bad(&bad);
         if let Some(suppressed) = node.bad_log.on_bad(bad.len(), now) {
@@ -163,16 +191,18 @@ impl Output for ChainOutput<'_> {
                 position = first.position, suppressed, "bad record: {}", first.message
             );
         }
-        let is_fatal = self.chain.bad_treatment.is_fatal;
-        let is_tolerated = self.chain.bad_treatment.tolerated_uids.iter().any(|uid| uid == node.uid.as_str());
-        if is_fatal
+        let treatment = &self.chain.bad_treatment;
+        let is_fatal = treatment.is_fatal;
+        let is_tolerated = treatment.tolerated_uids.iter().any(|uid| uid == node.uid.as_str());
+        let is_refused = is_fatal || (!is_taken && treatment.strict_uids.contains(&node.uid));
+        if is_refused
             && !is_tolerated
             && let Some(record) = bad.iter().find(|record| costs_data(record.code))
         {
-            self.chain.error.get_or_insert_with(|| fatal(&node.uid, record));
+            self.chain.error.get_or_insert_with(|| fatal(&node.uid, record, is_fatal));
         }
         // No sink publishes the letters of a task that fails.
-        if self.is_connected(OutputTag::DeadLetter) && !(is_fatal && self.chain.error.is_some()) {
+        if is_taken && !(is_fatal && self.chain.error.is_some()) {
             let letters = self.chain.nodes[self.node].letters.letters(&bad, wall_us);
             self.emit_to(OutputTag::DeadLetter, Batch::new(letters, wall_us));
         } else if let Some(keeper) = &self.chain.bad_treatment.keeper {
