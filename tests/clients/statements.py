@@ -57,7 +57,7 @@ class Statements(TestCase):
         self.assertRaisesRegex(Refused, "has newer state", run, 4, {"execution.savepoint.path": first})
         run(4)
         files.feed(4)
-        session.rows("STOP JOB 'model'")
+        session.rows("STOP JOB 'model' WITH DRAIN")
         self.assertRaisesRegex(Refused, "has left no state", run, 5)
 
     def test_job_can_be_stopped_right_after_its_submission(self):

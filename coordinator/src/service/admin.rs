@@ -377,16 +377,19 @@ impl JobService for AdminService {
         let request = request.into_inner();
         let id = self.context.table.resolve(&request.job_id)?;
         let drain = if request.drain { Drain::Yes } else { Drain::No };
-        if request.savepoint {
-            let (text, directory) = (format!("{text} with a savepoint"), Some(request.savepoint_directory));
+        // The sources commit their offsets, so only a drained job may end without state to go on from. A
+        // named job keeps that state for its next run.
+        let is_named = self.context.named.of_run(id).is_some();
+        if request.savepoint || (drain == Drain::No && !is_named) {
+            let text = format!("{text} with a savepoint");
+            let directory = request.savepoint.then_some(request.savepoint_directory);
             let stop = |answer| JobMessage::StopWithSavepoint(directory, drain, answer);
             let savepoint_path = self.order(id, text, stop).await?;
             return Ok(Response::new(v1::StopJobResponse { savepoint_path }));
         }
-        // A plain stop would delete the state of a named job.
-        match drain == Drain::No && self.context.named.of_run(id).is_some() {
-            true => self.order(id, text, JobMessage::HandOver).await?,
-            false => self.order(id, text, |answer| JobMessage::Stop(drain, answer)).await?,
+        match drain {
+            Drain::No => self.order(id, text, JobMessage::HandOver).await?,
+            Drain::Yes => self.order(id, text, |answer| JobMessage::Stop(drain, answer)).await?,
         }
         Ok(Response::new(v1::StopJobResponse::default()))
     }

@@ -381,7 +381,7 @@ async fn stop_aborts_the_checkpoint_under_way() {
     served.until_state(&id, JobState::Running, nothing).await;
     interval(&served);
     let checkpoint = worker.trigger().await.checkpoint_id;
-    let stop = v1::StopJobRequest { job_id: id.clone(), ..v1::StopJobRequest::default() };
+    let stop = v1::StopJobRequest { job_id: id.clone(), drain: true, ..v1::StopJobRequest::default() };
     served.client.stop_job(stop).await.expect("accepted");
     assert_eq!(worker.aborted().await, checkpoint);
     assert!(matches!(worker.next().await, Some(Order::Stop(_))));

@@ -114,7 +114,7 @@ async fn bounded_job_fails_only_if_no_subtask_had_a_good_record() {
 #[tokio::test]
 async fn job_that_is_stopped_has_not_rejected_all_its_input() {
     let mut job = Running::start(job(2, 2)).await;
-    let request = v1::StopJobRequest { job_id: job.id.clone(), ..Default::default() };
+    let request = v1::StopJobRequest { job_id: job.id.clone(), drain: true, ..Default::default() };
     job.served.client.stop_job(request).await.expect("it stops");
     let ended = job.finish([counts(SOURCE, (0, 3)), counts(SOURCE, (0, 3))]).await;
     assert_eq!(ended.summary.expect("a summary").state(), JobState::Finished);

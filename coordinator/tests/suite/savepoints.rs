@@ -223,6 +223,33 @@ async fn stop_with_savepoint_ends_the_job_and_answers_with_the_path() {
 }
 
 #[tokio::test]
+async fn plain_stop_leaves_a_savepoint_beside_the_checkpoints() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = tempfile::tempdir().expect("a directory for checkpoints");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let checkpoints = store.path().display().to_string();
+    let id = served.submit(job_with(1, 1, &[("execution.checkpointing.dir", &checkpoints)])).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    let request = v1::StopJobRequest { job_id: id.clone(), ..v1::StopJobRequest::default() };
+    let mut client = served.client.clone();
+    let stopping = tokio::spawn(async move { client.stop_job(request).await });
+    let trigger = worker.trigger().await;
+    assert_eq!(trigger.after_barrier(), v1::AfterBarrier::Stop);
+    worker.acknowledge(&deploy, trigger.checkpoint_id).await;
+    worker.report(finished(&deploy, &deploy.tasks[0], 1)).await;
+    let publish = worker.publish().await;
+    worker.answer(&publish, None).await;
+    let path = stopping.await.expect("no panic").expect("stopped").into_inner().savepoint_path;
+    assert!(path.contains(&checkpoints), "{path}");
+    served.until_state(&id, JobState::Finished, nothing).await;
+    assert_eq!(served.details(&id).await.retained.unwrap_or_default().savepoint, path);
+    assert_eq!(manifests(store.path()).len(), 1, "the end of the job does not delete it");
+    served.ended().await;
+}
+
+#[tokio::test]
 async fn rescale_goes_on_from_a_checkpoint_of_its_own() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut served = Served::start_mortal(dir.path()).await;

@@ -275,7 +275,7 @@ pub struct StopOptions {
     #[arg(long)]
     pub drain: bool,
     /// Directory or URL for the savepoint. Default: execution.checkpointing.savepoint-dir of the job. Without
-    /// either, the job is stopped without a savepoint.
+    /// either, it goes beside the checkpoints, and --drain takes none.
     #[arg(short = 'p', long = "savepointPath", value_name = "DIR")]
     pub savepoint_path: Option<String>,
 }

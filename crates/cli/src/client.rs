@@ -1,7 +1,7 @@
 //! The commands that send a single request to a coordinator, and print its answer.
 
 pub use weir_client::connection::{Client, channel, connect, refused, signed};
-use weir_client::jobs::{self as api, SAVEPOINT_DIR};
+use weir_client::jobs as api;
 pub use weir_client::jobs::{absolute_directory, find as find_job, list as jobs};
 use weir_client::named::NamedJobs;
 use weir_proto::v1;
@@ -63,14 +63,14 @@ pub async fn publish(options: &JobOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `weir stop`: with a savepoint, as in Flink, unless neither the command nor the job has a directory for it.
+/// `weir stop`. Without a directory for a savepoint, the coordinator chooses how the state is kept.
 pub async fn stop(options: &StopOptions) -> anyhow::Result<()> {
     let (mut client, job_id) = open(&options.job).await?;
     let request =
         api::stop_request(&mut client, &job_id, options.savepoint_path.as_deref(), options.drain).await?;
     if !request.savepoint {
         let named = NamedJobs::connect(&options.job.target.coordinator).await?.list().await?;
-        api::stop(&mut client, request).await?;
+        let path = api::stop(&mut client, request).await?;
         if let Some(job) = named.iter().find(|job| job.job_id == job_id) {
             line(&match options.drain {
                 true => format!("Draining '{}', which finishes and keeps no state.", job.name),
@@ -78,10 +78,10 @@ pub async fn stop(options: &StopOptions) -> anyhow::Result<()> {
             });
             return Ok(());
         }
-        line(&format!(
-            "Stopping job {job_id} without a savepoint: \
-             --savepointPath or {SAVEPOINT_DIR} says where one goes."
-        ));
+        line(&match path.is_empty() {
+            true => format!("Stopping job {job_id}, which finishes and keeps no state."),
+            false => format!("Job {job_id} has stopped. To go on from its state, start it with -s {path}"),
+        });
         return Ok(());
     }
     line(&format!("Suspending job \"{job_id}\" with a savepoint."));

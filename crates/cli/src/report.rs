@@ -72,6 +72,7 @@ pub fn info(job: &v1::JobDetails) -> String {
         text += &format!("Sink       {} ({}): {}\n", report.operator, report.kind, totals.join(", "));
     }
     text += &restarts(job);
+    text.extend(way_to_go_on(job).map(|way| format!("Resume     {way}\n")));
     for risk in job.risks.iter().cloned().map(problem_from_proto) {
         text += &format!("Risk       {risk}\n");
     }
@@ -86,6 +87,17 @@ pub fn info(job: &v1::JobDetails) -> String {
     text += &job.timeline.as_ref().map(events::last).unwrap_or_default();
     text.push('\n');
     text + &operators(&job.vertices)
+}
+
+/// How to start again from the state that an ended job has left; `None` if it has left none.
+pub fn way_to_go_on(job: &v1::JobDetails) -> Option<String> {
+    let retained = job.retained.as_ref().filter(|_| !job.has_unpublished_output)?;
+    let path = match job.summary.as_ref()?.state() {
+        v1::JobState::Finished => Some(&retained.savepoint).filter(|path| !path.is_empty()),
+        v1::JobState::Canceled | v1::JobState::Failed => retained.checkpoints.last(),
+        _ => None,
+    };
+    path.map(|path| format!("start the job with -s {path}"))
 }
 
 /// A key whose rows are late or early. The counts are lower bounds.
@@ -304,6 +316,18 @@ mod tests {
             task_count: 2,
             incarnation: String::new(),
         }
+    }
+
+    #[test]
+    fn ended_job_names_the_state_to_go_on_from() {
+        let ended = |state, savepoint: &str| {
+            let (checkpoints, savepoint) = (vec!["/chk-7".to_owned()], savepoint.to_owned());
+            let retained = Some(v1::RetainedState { checkpoints, savepoint, is_published: true });
+            info(&v1::JobDetails { summary: Some(summary(state, 2_000)), retained, ..Default::default() })
+        };
+        assert!(ended(v1::JobState::Finished, "/saved").contains("start the job with -s /saved\n"));
+        assert!(ended(v1::JobState::Canceled, "").contains("start the job with -s /chk-7\n"));
+        assert!(!ended(v1::JobState::Finished, "").contains("Resume"));
     }
 
     #[test]

@@ -141,12 +141,14 @@ pub(crate) async fn local_text(options: LocalRunOptions, file: JobText) -> anyho
     stopped
 }
 
+const NO_RETENTION: &str = "NO_EXTERNALIZED_CHECKPOINTS";
+
 /// Prepares a job for a temporary cluster.
 pub(crate) fn forget_checkpoints(job: &mut SubmittedJob) {
     if !job.config.contains_key(CHECKPOINT_DIR) {
         // Checkpoints are in a directory that is removed with this process. If they were kept, hidden output
         // would be too.
-        job.config.insert(CHECKPOINT_RETENTION.to_owned(), "NO_EXTERNALIZED_CHECKPOINTS".into());
+        job.config.insert(CHECKPOINT_RETENTION.to_owned(), NO_RETENTION.into());
     }
 }
 
@@ -289,6 +291,14 @@ pub(crate) fn print_outcome(job: &v1::JobDetails, summary_file: Option<&Path>) -
     }
     if job_summary.state() == v1::JobState::Suspended {
         bail!("job '{}' is SUSPENDED: it goes on when its coordinator is started again", job_summary.name);
+    }
+    // What a temporary cluster retains is removed with it.
+    let is_temporary = job.config.get(CHECKPOINT_RETENTION).is_some_and(|value| value == NO_RETENTION);
+    if job_summary.state() == v1::JobState::Canceled
+        && !is_temporary
+        && let Some(way) = crate::report::way_to_go_on(job)
+    {
+        eprintln!("To go on from its state, {way}");
     }
     bail!("job '{}' is {}", job_summary.name, crate::report::state_name(job_summary.state()))
 }

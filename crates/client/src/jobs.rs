@@ -104,8 +104,8 @@ pub async fn publish(client: &mut Client, job_id: &str) -> anyhow::Result<()> {
     answer(client.publish_job(signed(v1::PublishJobRequest { job_id: job_id.into() })).await).map(drop)
 }
 
-/// The request that stops a job: with a savepoint, as in Flink, unless neither the caller nor the job has a
-/// directory for it.
+/// The request that stops a job. It asks for a savepoint if the caller or the job has a directory for one.
+/// Otherwise the coordinator chooses how the state is kept.
 pub async fn stop_request(
     client: &mut Client,
     job_id: &str,

@@ -45,8 +45,8 @@ async fn poll(
 }
 
 /// Stops the job with this id or name, and returns the path of its savepoint. With a `directory` it must take
-/// one; the empty directory is the job's own. Otherwise it takes one if it has a directory, and is cancelled
-/// if it neither comes to run nor has a checkpoint to lose.
+/// one; the empty directory is the job's own. Otherwise it stops as by `weir stop`, and is cancelled if it
+/// neither comes to run nor has a checkpoint to lose.
 pub async fn stop_job(
     client: &mut Client,
     job: &str,

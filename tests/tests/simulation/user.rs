@@ -168,7 +168,7 @@ impl User {
         let pauses = self.scenario.workers.iter().map(|worker| (*worker, Duration::from_millis(1000)));
         world(|world| world.pausing.extend(pauses));
         tokio::time::sleep(Duration::from_millis(800)).await;
-        let stop = || v1::StopJobRequest { job_id: id.to_owned(), ..Default::default() };
+        let stop = || v1::StopJobRequest { job_id: id.to_owned(), drain: true, ..Default::default() };
         self.client
             .request(async |mut jobs| jobs.stop_job(stop()).await)
             .await

@@ -143,7 +143,7 @@ fn killed_worker_restarts_its_region_while_the_other_runs_on() {
     cluster.restart_coordinator();
     job.until(ROWS);
     cluster.wait_for(&id, "State      RUNNING");
-    succeed(cluster.client(&["stop", &id]));
+    succeed(cluster.client(&["stop", "--drain", &id]));
     let info = cluster.wait_for(&id, "State      FINISHED");
     let events = succeed(cluster.client(&["events", &id]));
     println!("{events}{info}");

@@ -58,7 +58,7 @@ function Orders({ job, isNamed }: { job: Job; isNamed: boolean }): JSX.Element {
       </Confirm>
       <Confirm isOffered={isRunning && !isNamed} label="Stop" title={`Stop ${name}?`} confirm="Stop job" act={stop}>
         <p>The sources end. What they have read is processed and published.</p>
-        {directory("Without one, the job stops without a savepoint.", false)}
+        {directory("Without one, it goes beside the checkpoints, unless windows fire.", false)}
         <label class="check"><input type="checkbox" name="drain" /> Fire open windows, as if all input had come</label>
       </Confirm>
       <Confirm isOffered={!ended_at_unix_ms && !isNamed} label="Cancel" title={`Cancel ${name}?`} confirm="Cancel job" isDangerous act={() => order("cancel", {}).then(() => {})}>

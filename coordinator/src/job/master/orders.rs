@@ -123,7 +123,13 @@ impl Master {
         }
     }
 
+    /// `directory` is `None` if the user has not asked for the savepoint. It then goes beside the
+    /// checkpoints, unless the job has a directory for savepoints. The last checkpoint would not do: rows are
+    /// published and offsets are committed after it.
     pub(super) fn ask_stop(&mut self, directory: Option<String>, drain: Drain, reply: Reply<String>) {
+        let directory = directory
+            .or_else(|| self.job.plan.options.checkpoints.savepoint_dir.clone())
+            .or_else(|| Some(self.job.store.url().to_owned()));
         let may_stop = replacing::check_stop(&self.job.plan, &self.context.registry);
         match may_stop.and_then(|()| self.savepoint_directory(directory)) {
             Ok(directory) => self.ask(CheckpointRequest::Stop(directory, drain, reply)),

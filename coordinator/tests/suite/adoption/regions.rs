@@ -216,7 +216,7 @@ async fn region_waits_until_its_committed_output_is_published() {
     let publish = job.commit().await;
     job.fail_second_alone().await;
     // Answered after a write of the metadata, which a placement would have been part of.
-    let stop = v1::StopJobRequest { job_id: job.id.clone(), ..v1::StopJobRequest::default() };
+    let stop = v1::StopJobRequest { job_id: job.id.clone(), drain: true, ..v1::StopJobRequest::default() };
     job.served.client.stop_job(stop).await.expect("accepted");
     for worker in &mut job.workers {
         assert!(matches!(worker.next().await, Some(Order::Stop(_))));

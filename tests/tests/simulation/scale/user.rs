@@ -112,7 +112,7 @@ pub async fn run(shape: Shape, directory: &Path) -> Vec<Phase> {
     assert_eq!(user.check_all_run().await, [""; 0], "the new leader adopts all tasks");
 
     let stop = phase("stop the wide job", 3000, async {
-        let order = v1::StopJobRequest { job_id: wide.clone(), ..Default::default() };
+        let order = v1::StopJobRequest { job_id: wide.clone(), drain: true, ..Default::default() };
         user.client.stop_job(order).await.expect("stop the job");
     })
     .await;
