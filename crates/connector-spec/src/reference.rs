@@ -80,7 +80,7 @@ fn section(
         let (values, help) = (setting.takes.expected(), setting.help.replace('|', "\\|"));
         let values = if setting.is_secret { format!("{values}, secret") } else { values };
         match setting.takes {
-            Takes::Ignored => ignored.push(sql),
+            Takes::Ignored => ignored.push(if sql.is_empty() { name } else { sql }),
             _ if shown.contains(&setting) => repeated.push(if name.is_empty() { sql } else { name }),
             Takes::Refused => rows += &format!("| | {sql} | | | Not supported: {help}. |\n"),
             _ => rows += &format!("| {name} | {sql} | {values} | {default} | {help} |\n"),

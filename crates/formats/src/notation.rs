@@ -30,26 +30,21 @@ const OPEN_NUMBER: &str =
 const OTHER_MARK: &str = "the decimal mark is not that of the file: see the setting 'decimal'";
 const OTHER_PATTERN: &str = "expected a valid time with the pattern that the setting 'timestamps' gives";
 
-/// What a source says about the spelling of values: the settings `timestamps`, `decimal` and `usual_nulls`.
+/// What a source says about the spelling of values: the settings `timestamps` and `decimal`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notation {
     patterns: BTreeMap<String, TimePattern>,
     decimal: Option<char>,
-    has_usual_nulls: bool,
 }
 
 impl Notation {
-    /// That of a source with no other setting than `usual_nulls`.
-    pub(crate) fn with_usual_nulls() -> Notation {
-        Notation { has_usual_nulls: true, ..Notation::default() }
-    }
-
     /// Reads the settings that a format has, after recording problems.
     pub fn read(settings: &Settings<'_>, format: &str, schema: &Schema) -> Notation {
         let mut notation = Notation::default();
         if format == "csv" {
             notation.decimal = settings.choice("decimal", &[".", ","]).and_then(|mark| mark.chars().next());
-            notation.has_usual_nulls = settings.boolean("usual_nulls").unwrap_or(false);
+            // It has no effect, but stored jobs may have it with either value.
+            settings.allow("usual_nulls");
         }
         if settings.nested("timestamps").is_none() {
             return notation;
@@ -85,8 +80,7 @@ impl Notation {
             let pattern = self.patterns.get(field.name()).cloned();
             let decimal = self.decimal.filter(|_| matches!(kind, Kind::Whole | Kind::Fraction));
             let is_binding = pattern.is_some() || decimal == Some(',');
-            let has_usual_nulls = self.has_usual_nulls && kind != Kind::Other;
-            ColumnNotation { kind, pattern, decimal, open: Open::Usual, is_binding, has_usual_nulls }
+            ColumnNotation { kind, pattern, decimal, open: Open::Usual, is_binding }
         };
         schema.fields().iter().map(column).collect()
     }
@@ -157,7 +151,6 @@ pub struct ColumnNotation {
     decimal: Option<char>,
     open: Open,
     is_binding: bool,
-    has_usual_nulls: bool,
 }
 
 /// A value in the usual spelling; `None` if it has no spelling that is known here.
@@ -170,12 +163,6 @@ impl ColumnNotation {
     #[inline]
     pub fn is_binding(&self) -> bool {
         self.is_binding
-    }
-
-    /// Whether a value that does not have the type of the column stands for null.
-    #[cold]
-    pub(crate) fn is_null(&self, raw: &[u8]) -> bool {
-        self.has_usual_nulls && is_usual_null(raw)
     }
 
     /// Whether its values are dates or times.
@@ -259,7 +246,7 @@ impl ColumnNotation {
     }
 }
 
-/// Whether a text is a usual spelling of a missing number or date.
+/// Whether a text is a usual spelling of a missing number, boolean or date.
 pub(crate) fn is_usual_null(raw: &[u8]) -> bool {
     USUAL_NULLS.iter().any(|word| word.as_bytes().eq_ignore_ascii_case(raw.trim_ascii()))
 }
@@ -369,6 +356,13 @@ mod tests {
         let times = patterned("TIMESTAMP", "dd.MM.yyyy HH:mm:ss.SSS").expect("valid");
         check(&times, &short[..1], Err(OTHER_PATTERN));
         check(&times, &["04.03.0026 10:00:00.0"], Ok(Some("0026-03-04 10:00:00")));
+    }
+
+    #[test]
+    fn stored_setting_for_usual_nulls_is_accepted() {
+        for value in [true, false] {
+            column("INT", &[("usual_nulls", value.into())]).expect("valid");
+        }
     }
 
     #[test]

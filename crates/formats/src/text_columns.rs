@@ -41,7 +41,7 @@ const TIME_PATTERNS: [&str; 10] = [
 /// What is known of the columns of text, by their names.
 #[derive(Clone, Debug, Default)]
 pub struct TextColumns {
-    /// The types of those that can be read as numbers or dates; in CSV with the setting `usual_nulls`.
+    /// The types of those that can be read as numbers or dates.
     pub guessed_types: BTreeMap<String, SqlType>,
     /// The patterns that some of them need in the setting `timestamps`.
     pub date_patterns: BTreeMap<String, String>,

@@ -106,7 +106,7 @@ pub fn infer_table_with(
     options.push(("format", format.to_owned()));
     let mut text_columns = TextColumns::default();
     let mut is_partial = false;
-    // Flink's conversions would cut a later 1.5 to 1. With these it is a bad record.
+    // A guessed type converts nothing, so a later value of another type is a bad record.
     let mut columns = match format {
         "parquet" => sample.of_parquet()?,
         "json" => {
@@ -125,9 +125,6 @@ pub fn infer_table_with(
             let columns = found.map(|found| found.columns()).unwrap_or_default();
             text_columns = TextColumns::of_csv(&columns, &samples);
             is_partial = sample.may_be_partial(&samples);
-            if !text_columns.guessed_types.is_empty() || is_partial {
-                options.push(("weir.source.usual_nulls", "true".to_owned()));
-            }
             columns
         }
     };

@@ -43,8 +43,7 @@ const READING: &[Setting] = &[
         "CSV: blanks around fields; by default skipped if the header has them and `delimiter` is not set.",
     ),
     setting("decimal", Choice(&[".", ","]), "CSV: the decimal mark; by default that of the file's numbers."),
-    setting("usual_nulls", Boolean, "CSV: words like `n/a` and `NULL` are null among numbers and dates.")
-        .or("false"),
+    setting("usual_nulls", Ignored, ""),
     setting(
         "timestamps",
         Structure,

@@ -4,7 +4,7 @@
 //! Without one they are matched by position. A record that does not match the schema is a bad record; others
 //! are not affected. The rules:
 //! - An unquoted field with the null text (empty by default) is null. A quoted empty field is an empty
-//!   string.
+//!   string. Words like `n/a` and `\N` are null among numbers, booleans and times.
 //! - Numbers may have white space around them. Booleans are `true` and `false` in any case. TIMESTAMP accepts
 //!   RFC 3339 texts and whole numbers (epoch milliseconds). ARRAY and ROW cannot be read from CSV.
 //! - Every record must have as many fields as the header, or as the schema if there is no header. A file may
@@ -32,7 +32,7 @@ use crate::column::ColumnBuilder;
 use crate::convert::{Conversion, read_time};
 use crate::messages::{LENGTH_BYTES, next_frame};
 use crate::names::places_of;
-use crate::notation::{ColumnNotation, MarkEvidence, Notation};
+use crate::notation::{ColumnNotation, MarkEvidence, Notation, is_usual_null};
 use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
 
 /// Code of records that do not match the schema.
@@ -135,7 +135,9 @@ impl CsvOptions {
                 column.push_null();
                 Ok(())
             }
-            false => self.push(column, raw, self.conversion),
+            false => self
+                .push(column, raw, self.conversion)
+                .or_else(|reason| is_missing(column, raw).then(|| column.push_null()).ok_or(reason)),
         };
         let items = || raw.split(|byte| *byte == self.syntax.item_delimiter.unwrap_or(b';'));
         match column {
@@ -365,7 +367,9 @@ impl Decoder {
             let conversion = self.options.conversion;
             let conversion = if field.is_nullable() { conversion } else { conversion.never_null() };
             let compared = if self.options.has_escape_in_null() { written } else { raw };
-            if found.is_none() || self.options.is_null(column, compared, is_quoted) {
+            // An escape character would leave the `N` alone, which is a boolean.
+            let is_escaped_null = written == b"\\N" && is_missing(column, written);
+            if found.is_none() || is_escaped_null || self.options.is_null(column, compared, is_quoted) {
                 if !field.is_nullable() {
                     return Err(format!("column '{}': null in a column that is NOT NULL", field.name()));
                 }
@@ -373,7 +377,7 @@ impl Decoder {
             } else if let Err(reason) =
                 self.options.push_in(self.notations.get(index), column, raw, conversion)
             {
-                if field.is_nullable() && self.notations.get(index).is_some_and(|of| of.is_null(raw)) {
+                if field.is_nullable() && is_missing(column, raw) {
                     column.push_null();
                     continue;
                 }
@@ -487,6 +491,13 @@ impl Decode for Decoder {
         self.bytes = 0;
         Ok(RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?)
     }
+}
+
+/// Whether a field is a word for null that cannot be a value of its column.
+#[cold]
+fn is_missing(column: &ColumnBuilder, raw: &[u8]) -> bool {
+    !matches!(column, ColumnBuilder::Text(_) | ColumnBuilder::List(_) | ColumnBuilder::Row(_))
+        && is_usual_null(raw)
 }
 
 fn parse<T: std::str::FromStr>(raw: &[u8], expected: &'static str) -> std::result::Result<T, &'static str> {
@@ -621,6 +632,18 @@ mod tests {
                 bad line 12: a quoted field is not closed
             "#]],
         );
+    }
+
+    #[test]
+    fn usual_words_are_null_except_among_texts() {
+        let columns = schema(&[("n", "INT"), ("b", "BOOLEAN"), ("d", "DATE"), ("s", "STRING")]);
+        let text = b"n,b,d,s\n\\N,\\N,\\N,\\N\nNULL,n/a,-,NULL\n";
+        for (conversion, escape) in [(Conversion::None, None), (Conversion::Flink, Some(b'\\'))] {
+            let syntax = CsvSyntax { escape, ..CsvSyntax::default() };
+            let (rows, bad) = decode(columns.clone(), text, CsvOptions { syntax, conversion, ..options() });
+            let nulls: Vec<usize> = rows.columns().iter().map(|column| column.null_count()).collect();
+            assert_eq!((nulls, bad), (vec![2, 2, 2, 0], Vec::new()));
+        }
     }
 
     #[test]

@@ -105,7 +105,6 @@ impl CsvColumns {
         &self,
         front: &[u8],
         columns: &[Column],
-        notation: &Notation,
     ) -> Result<(RecordBatch, Vec<BadText>), String> {
         let fields = columns.iter().map(|of| Field::new(&of.name, of.sql_type.arrow(), true));
         let (schema, mut options) = (Arc::new(Schema::new(fields.collect::<Vec<_>>())), options(self.syntax));
@@ -116,7 +115,8 @@ impl CsvColumns {
             text = &text[super::blank_lines(text).0..];
         }
         let decoder = Decoder::new(schema, options).map_err(|error| error.to_string())?;
-        let (mut decoder, mut position) = (decoder.with_notation(notation), DecodePosition::default());
+        let mut decoder = decoder.with_notation(&Notation::default());
+        let mut position = DecodePosition::default();
         if self.delimiter.is_none() {
             position.at = decoder.set_header(text)?;
         }
@@ -129,7 +129,7 @@ impl CsvColumns {
     /// Widens the columns that a job cannot read. Returns whether there were any: a number like `1,234` means
     /// something only beside the others of its file.
     fn widen_unread(&mut self, front: &[u8]) -> Result<bool, String> {
-        let (_, bad) = self.decode(front, &self.columns(), &Notation::default())?;
+        let (_, bad) = self.decode(front, &self.columns())?;
         let mut has_widened = false;
         for (name, evidence) in &mut self.fields {
             let mark = format!("column '{name}' (");

@@ -6,7 +6,7 @@ use weir_connector_spec::{Column, SqlType};
 
 use super::infer::{CsvColumns, type_test};
 use crate::infer::{TypeEvidence, column};
-use crate::notation::{Notation, is_open_date, is_usual_null};
+use crate::notation::{is_open_date, is_usual_null};
 use crate::text_columns::{Cell, Placed, TextColumns, is_mostly, quoted, shown, texts};
 
 /// What people write beside a number.
@@ -119,8 +119,7 @@ fn keeps_rows(columns: &[Column], retyped: &[Column], samples: &[CsvSample]) -> 
         before.num_rows() == after.num_rows() && kept.all(|at| before.column(at) == after.column(at))
     };
     samples.iter().all(|sample| {
-        let read =
-            |columns: &[Column]| sample.columns.decode(&sample.front, columns, &Notation::with_usual_nulls());
+        let read = |columns: &[Column]| sample.columns.decode(&sample.front, columns);
         matches!((read(columns), read(&changed)), (Ok(before), Ok(after)) if is_same(&before.0, &after.0))
     })
 }
