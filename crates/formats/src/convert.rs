@@ -1,8 +1,9 @@
-//! Flink's rules for values in text that do not have the type of their column (pure). The decoders of JSON
-//! and CSV ask here after their own, exact reading has failed, so that right values cost nothing more. It
-//! must not know a format.
+//! Converts values in text that do not have the type of their column (pure). The decoders of JSON and CSV ask
+//! here after their own, exact reading has failed, so that right values cost nothing more. It must not know a
+//! format.
 //!
-//! **Source**: the behaviour of Flink's formats `json` and `csv`.
+//! A value becomes what `CAST` makes of it, and only if it keeps its meaning. Flink's formats differ: they
+//! cut a fraction, and read an unknown word as false and a decimal that is too large as null.
 
 use weir_core::Settings;
 pub use weir_core::time_text::read_time;
@@ -18,12 +19,10 @@ pub enum Conversion {
     None,
     /// As [`Conversion::None`], but a `STRING` gets the text of any value of JSON.
     Text,
-    /// It is converted as Flink does it. If that fails, its record is bad.
+    /// It is converted if it keeps its meaning. Otherwise its record is bad.
     Flink,
-    /// It is converted as Flink does it. If that fails, it is null.
+    /// It is converted if it keeps its meaning. Otherwise it is null.
     FlinkOrNull,
-    /// As [`Conversion::Flink`], for a column that is `NOT NULL`: a decimal that is too large is bad too.
-    FlinkNeverNull,
 }
 
 impl Conversion {
@@ -44,7 +43,7 @@ impl Conversion {
 
     /// The same for a column that is `NOT NULL`.
     pub fn never_null(self) -> Conversion {
-        if self.is_exact() { self } else { Conversion::FlinkNeverNull }
+        if self.is_exact() { self } else { Conversion::Flink }
     }
 
     /// Adds the text of a value to a column. Returns false, and adds nothing, if its record is bad.
@@ -52,7 +51,7 @@ impl Conversion {
         if self == Conversion::None || self == Conversion::Text && !matches!(column, ColumnBuilder::Text(_)) {
             return false;
         }
-        if converted(column, raw, self).is_some() {
+        if converted(column, raw).is_some() {
             return true;
         }
         if self == Conversion::FlinkOrNull {
@@ -62,24 +61,19 @@ impl Conversion {
     }
 }
 
-fn converted(column: &mut ColumnBuilder, raw: &[u8], conversion: Conversion) -> Option<()> {
+fn converted(column: &mut ColumnBuilder, raw: &[u8]) -> Option<()> {
     let word = std::str::from_utf8(raw).ok()?.trim_ascii();
     match column {
         ColumnBuilder::Text(texts) => texts.push(raw),
-        ColumnBuilder::Boolean(booleans) => booleans.push(word.eq_ignore_ascii_case("true")),
-        ColumnBuilder::Int8(numbers) => numbers.push(word.parse().ok()?),
-        ColumnBuilder::Int16(numbers) => numbers.push(word.parse().ok()?),
-        ColumnBuilder::Int32(numbers) => numbers.push(word.parse().ok()?),
-        ColumnBuilder::Int64(numbers) => numbers.push(word.parse().ok()?),
-        ColumnBuilder::Float32(numbers) => numbers.push(word.parse().ok()?),
-        ColumnBuilder::Float64(numbers) => numbers.push(word.parse().ok()?),
+        ColumnBuilder::Boolean(booleans) => booleans.push(read_boolean(word)?),
+        ColumnBuilder::Int8(numbers) => numbers.push(read_whole(word)?),
+        ColumnBuilder::Int16(numbers) => numbers.push(read_whole(word)?),
+        ColumnBuilder::Int32(numbers) => numbers.push(read_whole(word)?),
+        ColumnBuilder::Int64(numbers) => numbers.push(read_whole(word)?),
+        ColumnBuilder::Float32(numbers) => numbers.push(read_float(word.as_bytes()).ok()?),
+        ColumnBuilder::Float64(numbers) => numbers.push(read_float(word.as_bytes()).ok()?),
         ColumnBuilder::Decimal(numbers, precision, scale) => {
-            let most = 10i128.pow(u32::from(*precision));
-            match scaled(word, *scale, Rounding::HalfUp)?.filter(|number| number.abs() < most) {
-                Some(number) => numbers.push(number),
-                None if conversion == Conversion::FlinkNeverNull => return None,
-                None => column.push_null(),
-            }
+            numbers.push(read_rounded(word.as_bytes(), *precision, *scale).ok()?);
         }
         ColumnBuilder::Date(days) => days.push(text::read_date(word.as_bytes())?),
         ColumnBuilder::Time(times) => times.push(read_time(word.as_bytes())?),
@@ -96,26 +90,49 @@ fn converted(column: &mut ColumnBuilder, raw: &[u8], conversion: Conversion) -> 
 pub fn read_rounded(number: &[u8], precision: u8, scale: u8) -> Result<i128, &'static str> {
     text::read_decimal(number, precision, scale).or_else(|reason| {
         let word = std::str::from_utf8(number).map_err(|_| reason)?;
-        let rounded = scaled(word, scale, Rounding::HalfUp).ok_or(reason)?;
+        let rounded = scaled(word, scale).ok_or(reason)?;
         let fitting = rounded.filter(|number| number.abs() < 10i128.pow(u32::from(precision)));
         fitting.ok_or("the number has more digits than the DECIMAL's precision")
     })
 }
 
-/// A number without its fraction, if it is one and not huge.
-pub fn whole_part(number: &[u8]) -> Option<i128> {
-    scaled(std::str::from_utf8(number).ok()?, 0, Rounding::Down)?
+/// Reads the words that `CAST` takes for a boolean.
+fn read_boolean(word: &str) -> Option<bool> {
+    let is_among = |words: [&str; 5]| words.iter().any(|known| known.eq_ignore_ascii_case(word));
+    let is_true = is_among(["t", "true", "y", "yes", "1"]);
+    (is_true || is_among(["f", "false", "n", "no", "0"])).then_some(is_true)
 }
 
-#[derive(PartialEq, Eq)]
-enum Rounding {
-    Down,
-    HalfUp,
+/// Reads a whole number that fits its type, also one written like `12.0` or `1.2e3`.
+fn read_whole<T: std::str::FromStr + TryFrom<i128>>(word: &str) -> Option<T> {
+    word.parse().ok().or_else(|| {
+        let (mantissa, exponent) = word.split_once(['e', 'E']).unwrap_or((word, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let places = (fraction.len() as i64 - i64::from(exponent.parse::<i16>().ok()?)).max(0);
+        let digits = whole.bytes().chain(fraction.bytes()).filter(u8::is_ascii_digit);
+        let is_whole = digits.rev().take(places as usize).all(|digit| digit == b'0');
+        T::try_from(scaled(word, 0)?.filter(|_| is_whole)?).ok()
+    })
 }
 
-/// A decimal number times ten to the power of `scale`. The outer `None` is for what is no number, the inner
-/// one for a number that is too large.
-fn scaled(number: &str, scale: u8, rounding: Rounding) -> Option<Option<i128>> {
+/// Reads a `FLOAT` or a `DOUBLE`. Only a word stands for infinity.
+///
+/// **Errors**: the reason, when it is no number or too large.
+#[inline]
+pub(crate) fn read_float<T>(word: &[u8]) -> Result<T, &'static str>
+where
+    T: fast_float2::FastFloat + Copy + Into<f64>,
+{
+    let number = fast_float2::parse::<T, _>(word).map_err(|_| "expected a number")?;
+    if f64::is_infinite(number.into()) && word.iter().any(u8::is_ascii_digit) {
+        return Err("the number is too large for its type");
+    }
+    Ok(number)
+}
+
+/// A decimal number times ten to the power of `scale`, rounded half up. The outer `None` is for what is no
+/// number, the inner one for a number that is too large.
+fn scaled(number: &str, scale: u8) -> Option<Option<i128>> {
     let (sign, number) = match number.strip_prefix('-') {
         Some(rest) => (-1, rest),
         None => (1, number.strip_prefix('+').unwrap_or(number)),
@@ -130,7 +147,7 @@ fn scaled(number: &str, scale: u8, rounding: Rounding) -> Option<Option<i128>> {
     let Ok(kept) = usize::try_from(kept) else { return Some(Some(0)) };
     let padded = || digits().map(|digit| i128::from(digit - b'0')).chain(std::iter::repeat(0));
     let value = padded().take(kept).try_fold(0i128, |value, digit| value.checked_mul(10)?.checked_add(digit));
-    let is_up = rounding == Rounding::HalfUp && padded().nth(kept) >= Some(5);
+    let is_up = padded().nth(kept) >= Some(5);
     Some(value.and_then(|value| value.checked_add(i128::from(is_up))).map(|value| sign * value))
 }
 
@@ -153,8 +170,8 @@ mod tests {
     #[test]
     fn json_values_are_converted_and_wrong_ones_are_null_by_choice() {
         let schema = columns(&["n INT NOT NULL", "s STRING", "d DECIMAL(4,2)", "a ARRAY<INT>", "t TIME"]);
-        let text = r#"{"n":"7","s":12.50,"d":1.005,"a":[1.9,"2"],"t":"06:30:15.5"}
-            {"n":-7.9,"s":{"x": [1]},"d":99.995}
+        let text = r#"{"n":"7","s":12.50,"d":1.005,"a":[1.0,"2"],"t":"06:30:15.5"}
+            {"n":-7.0,"s":{"x": [1]},"d":99.995}
             {"n":1,"d":"x1","a":[1,"two",{"b":3},4],"t":"25:00:00"}
             {"n":2,"a":"none"}
             {"n":"seven"}
@@ -165,8 +182,7 @@ mod tests {
         };
         expect_test::expect![[r#"
             {"n":7,"s":"12.50","d":1.01,"a":[1,2],"t":"06:30:15.500"}
-            {"n":-7,"s":"{\"x\":[1]}","d":null,"a":null,"t":null}
-            bad: [3, 4, 5, 6, 7]
+            bad: [2, 3, 4, 5, 6, 7]
             {"n":7,"s":"12.50","d":1.01,"a":[1,2],"t":"06:30:15.500"}
             {"n":-7,"s":"{\"x\":[1]}","d":null,"a":null,"t":null}
             {"n":1,"s":null,"d":null,"a":[1,null,null,4],"t":null}
@@ -175,6 +191,38 @@ mod tests {
         "#]]
         .assert_eq(&(with(Conversion::Flink) + &with(Conversion::FlinkOrNull)));
         assert_eq!(with(Conversion::None), "bad: [1, 2, 3, 4, 5, 6, 7]\n");
+    }
+
+    #[test]
+    fn value_keeps_its_meaning_or_is_bad() {
+        let cases: [(&str, &[&str], Option<&str>); 9] = [
+            ("BOOLEAN", &["t", "Yes", "Y", "1"], Some("true")),
+            ("BOOLEAN", &["F", "no", "n", "0"], Some("false")),
+            ("BOOLEAN", &["maybe", "2", ""], None),
+            ("TINYINT", &["-120", "-120.00", "-1.2e2", "-1200e-1"], Some("-120")),
+            ("TINYINT", &["128", "128.0", "1.9", "-0.01", "15e-1", "1e-9", "1e99", ".", ""], None),
+            ("BIGINT", &["9007199254740993.0"], Some("9007199254740993")),
+            ("FLOAT", &["1e39"], None),
+            ("DOUBLE", &["-1e999"], None),
+            ("DECIMAL(4,2)", &["100", "99.995"], None),
+        ];
+        for (type_name, words, expected) in cases {
+            let schema = columns(&[&format!("v {type_name}")]);
+            let expected =
+                expected.map_or("bad: [1]\n".to_owned(), |value| format!("{{\"v\":{value}}}\nbad: []\n"));
+            for word in words {
+                let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit");
+                let found = read(decoder.converting(Conversion::Flink), &format!("{{\"v\":\"{word}\"}}"));
+                assert_eq!(found, expected, "{word} as {type_name}");
+            }
+        }
+    }
+
+    #[test]
+    fn fraction_of_json_is_not_cut() {
+        let decoder = json::Decoder::new(columns(&["n INT"]), 1000).expect("types fit");
+        let found = read(decoder.converting(Conversion::Flink), "{\"n\":1.9}\n{\"n\":2.0}");
+        assert_eq!(found, "{\"n\":2}\nbad: [1]\n");
     }
 
     #[test]
@@ -218,9 +266,9 @@ mod tests {
     fn decimals_are_rounded_half_up() {
         let cases = [("-1.005", -101), ("0.004", 0), ("5e-3", 1), ("5e-4", 0), ("1.5e1", 1500), (".5", 50)];
         for (number, expected) in cases {
-            assert_eq!(scaled(number, 2, Rounding::HalfUp), Some(Some(expected)), "{number}");
+            assert_eq!(scaled(number, 2), Some(Some(expected)), "{number}");
         }
-        assert_eq!(scaled("1e99", 2, Rounding::HalfUp), Some(None));
-        assert_eq!(scaled("-.", 2, Rounding::HalfUp), None);
+        assert_eq!(scaled("1e99", 2), Some(None));
+        assert_eq!(scaled("-.", 2), None);
     }
 }

@@ -29,7 +29,7 @@ use super::CsvSyntax;
 use super::dialect::{DELIMITERS, sample};
 use super::record::content;
 use crate::column::ColumnBuilder;
-use crate::convert::{Conversion, read_time};
+use crate::convert::{Conversion, read_float, read_time};
 use crate::messages::{LENGTH_BYTES, next_frame};
 use crate::names::places_of;
 use crate::notation::{ColumnNotation, MarkEvidence, Notation, is_usual_null};
@@ -505,10 +505,6 @@ fn parse<T: std::str::FromStr>(raw: &[u8], expected: &'static str) -> std::resul
     text.parse().map_err(|_| expected)
 }
 
-fn parse_float<T: fast_float2::FastFloat>(raw: &[u8]) -> std::result::Result<T, &'static str> {
-    fast_float2::parse(raw.trim_ascii()).map_err(|_| "expected a number")
-}
-
 /// Whether a text is a value of this type, in the usual spelling.
 pub(super) fn fits(of: &DataType, text: &str) -> bool {
     ColumnBuilder::new(of).is_some_and(|mut column| push_text(&mut column, text.as_bytes()).is_ok())
@@ -527,8 +523,8 @@ fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> Pushed {
         ColumnBuilder::Int16(numbers) => numbers.push(parse(raw, INTEGER)?),
         ColumnBuilder::Int32(numbers) => numbers.push(parse(raw, INTEGER)?),
         ColumnBuilder::Int64(numbers) => numbers.push(parse(raw, INTEGER)?),
-        ColumnBuilder::Float32(numbers) => numbers.push(parse_float(raw)?),
-        ColumnBuilder::Float64(numbers) => numbers.push(parse_float(raw)?),
+        ColumnBuilder::Float32(numbers) => numbers.push(read_float(raw.trim_ascii())?),
+        ColumnBuilder::Float64(numbers) => numbers.push(read_float(raw.trim_ascii())?),
         ColumnBuilder::Decimal(numbers, precision, scale) => {
             numbers.push(crate::convert::read_rounded(raw.trim_ascii(), *precision, *scale)?);
         }

@@ -14,7 +14,7 @@
 //!   not a string. There are three exceptions. DECIMAL accepts numbers and strings, rounded. TIMESTAMP
 //!   accepts RFC 3339 strings and whole numbers (epoch milliseconds). FLOAT and DOUBLE accept `"NaN"`,
 //!   `"Infinity"` and `"-Infinity"`.
-//! - With a [`Conversion`], a value that does not fit gets a second try by Flink's rules.
+//! - With a [`Conversion`], a value that does not fit is converted if it keeps its meaning.
 //! - Every line must be UTF-8. Values may be nested 100 levels deep. Lines of white space are skipped.
 
 use arrow_array::{RecordBatch, RecordBatchOptions};
@@ -27,7 +27,7 @@ use super::scan::{
     number_end, plain_decimal, skip_space, skip_value, string_end, unescape,
 };
 use crate::column::{ColumnBuilder, ListBuilder, RowBuilder};
-use crate::convert::{Conversion, read_time, whole_part};
+use crate::convert::{Conversion, read_time};
 use crate::notation::ColumnNotation;
 use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, DecodedArray, text, too_long};
 
@@ -430,14 +430,10 @@ fn converted(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Co
     }
     let end = skip_value(bytes, at).ok()?;
     let (raw, mut text) = (bytes[at..end].trim_ascii_end(), Vec::new());
-    let is_whole = matches!(column, ColumnBuilder::Int32(_) | ColumnBuilder::Int64(_));
     match raw.first()? {
         b'"' => unescape(bytes, at + 1, at + raw.len() - 1, |piece| text.extend_from_slice(piece)).ok()?,
         b'{' | b'[' => without_space(raw, &mut text)?,
-        _ => match whole_part(raw).filter(|_| is_whole) {
-            Some(number) => text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
-            None => text.extend_from_slice(raw),
-        },
+        _ => text.extend_from_slice(raw),
     }
     conversion.push(column, &text).then_some(end)
 }
