@@ -356,12 +356,13 @@ impl Follower {
         Ok(())
     }
 
-    /// Looks for what sends no change, and shows the lags. Runs until it fails.
+    /// Looks for what sends no change, keeps the slot alive, and shows the lags. Runs until it fails.
     async fn watch(&self, client: &Client, guards: &[Guard<'_>], memberships: &[String]) -> Result<()> {
         let (dialer, settings) = (&self.dialer, &*self.dialer.settings);
         let mut told = vec![None; guards.len()];
         loop {
             let state = dialer.in_time(slot::check(client, settings, None)).await?;
+            self.slot.keep_alive().await?;
             let labels = [("slot", settings.slot.as_str())];
             self.progress.gauges.set(metric::SLOT_LAG_BYTES, &labels, state.retained_bytes() as f64);
             self.progress.show_lag();

@@ -17,6 +17,7 @@ use crate::position::Key;
 use crate::publication::{self, Publication};
 use crate::settings::{SourceSettings, Start};
 use crate::storage;
+use crate::wire::LIFT_NEWER_TIMEOUTS;
 
 /// Error code of a server or table that is not ready to be followed.
 pub const SETUP: &str = "postgres-cdc-setup";
@@ -84,6 +85,7 @@ pub async fn connect(settings: &SourceSettings) -> Result<Connection> {
     let (names, values): (Vec<&str>, Vec<&str>) = values::SESSION_SETTINGS.iter().copied().unzip();
     let sql = "SELECT set_config(name, value, false) FROM unnest($1::text[], $2::text[]) s(name, value)";
     settings.server.in_time(ask(&client, sql, &[&names, &values])).await?;
+    settings.server.in_time(ask(&client, LIFT_NEWER_TIMEOUTS, &[])).await?;
     Ok(client)
 }
 

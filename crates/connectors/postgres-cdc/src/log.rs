@@ -11,7 +11,7 @@ use weir_connector_api::Result;
 use weir_connector_kit::shared_log::{Feed, Log};
 use weir_postgres::{Connection, quote, unreachable};
 
-use crate::inspect::connect;
+use crate::inspect::{ask, connect};
 use crate::pgoutput::{self, Message};
 use crate::position::{Lsn, Timeline};
 use crate::same_log::Resumed;
@@ -142,6 +142,17 @@ impl SharedSlot {
     /// Waits until no other stream uses the slot.
     pub async fn sender(&self) -> tokio::sync::MutexGuard<'_, Sender> {
         self.sender.lock().await
+    }
+
+    /// Keeps the server from invalidating the slot as idle while nobody streams, as during a snapshot.
+    pub async fn keep_alive(&self) -> Result<()> {
+        let Ok(mut sender) = self.sender.try_lock() else { return Ok(()) };
+        let statement = slot::keep_alive_statement(&self.dialer.settings);
+        match &mut sender.kept {
+            // Only its own connection may use a temporary slot.
+            Some(wire) => wire.command(&statement).await.map(drop),
+            None => self.dialer.in_time(ask(self.client().await?, &statement, &[])).await.map(drop),
+        }
     }
 
     /// Asks for the transactions that were committed at or after a point.

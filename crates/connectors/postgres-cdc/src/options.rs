@@ -13,9 +13,15 @@ use weir_formats::options::SCHEMA;
 use weir_postgres::cdc::options::{
     CONNECT_TIMEOUT, KEY_BY_TABLE, PAGE_ROWS, SILENCE_TIMEOUT, TIME_ORDERED, TRUNCATE, scan, set_columns,
 };
-use weir_postgres::{LocalTimes, Padding, SslMode};
+use weir_postgres::{LocalTimes, Padding, SslMode, TlsNames};
 
 use crate::shards::may_be_pattern;
+
+pub(crate) const TLS_NAMES: TlsNames = TlsNames {
+    certificate: "root_certificate",
+    sql_certificate: "debezium.database.sslrootcert",
+    sql_mode: "debezium.database.sslmode",
+};
 
 const CONNECTION: &[Setting] = &[
     setting("hostname", Text, "The primary server.").in_sql().required(),
@@ -23,11 +29,10 @@ const CONNECTION: &[Setting] = &[
     setting("username", Text, "A role with `REPLICATION` that may read the table.").in_sql().required(),
     setting("password", Text, "A reference, such as `${env:PG_PASSWORD}`.").in_sql().secret(),
     setting("database_name", Text, "The database.").in_sql().required(),
-    setting("ssl_mode", Choice(SslMode::NAMES), "Whether TLS is used, and what is checked, as in libpq.")
-        .sql("debezium.database.sslmode")
-        .or("prefer"),
+    setting("ssl_mode", Choice(SslMode::NAMES), "TLS: by default `verify-full` (loopback: `prefer`).")
+        .sql(TLS_NAMES.sql_mode),
     setting("root_certificate", Text, "A PEM file with the server's authority; by default the system's.")
-        .sql("debezium.database.sslrootcert"),
+        .sql(TLS_NAMES.sql_certificate),
     CONNECT_TIMEOUT,
     SILENCE_TIMEOUT,
 ];

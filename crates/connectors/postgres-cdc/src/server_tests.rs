@@ -1,8 +1,14 @@
 //! What a job creates on the server, and what it leaves alone.
 
+use std::sync::Arc;
+
+use weir_connector_api::{SystemClock, checked};
 use weir_testkit::PostgresServer;
 
+use crate::inspect::{ask_one, connect};
+use crate::settings::SourceSettings;
 use crate::tests::{Job, create, server, settings, until, with};
+use crate::wire::{Dialer, Mode};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn temporary_slot_leaves_the_named_one_alone_and_ends_with_its_reader() {
@@ -99,4 +105,52 @@ async fn temporary_slot_takes_its_publication_along() {
     assert_eq!(second.seen.changes, ["+I 1"]);
     drop(second);
     until(&database, "SELECT array_agg(pubname) = '{t}' FROM pg_publication").await;
+}
+
+/// Checks that each kind of connection turns off a timeout that its role has.
+async fn assert_lifted(database: &PostgresServer, timeout: &str) {
+    database.psql(&format!("ALTER ROLE CURRENT_USER SET {timeout} = '1 h'"));
+    let given = settings(database, "t", &["id INT"], 1);
+    let settings = Arc::new(checked(&given, SourceSettings::read).unwrap());
+    let (client, show) = (connect(&settings).await.unwrap(), format!("SELECT current_setting('{timeout}')"));
+    assert_eq!(ask_one(&client, &show, &[]).await.unwrap().get::<_, &str>(0), "0");
+    let dialer = Dialer { settings, application: "test".to_owned(), clock: Arc::new(SystemClock::default()) };
+    for mode in [Mode::Queries, Mode::Replication] {
+        assert_eq!(dialer.open(mode).await.unwrap().command(&show).await.unwrap(), ["0"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_turn_off_the_timeout_of_idle_sessions() {
+    assert_lifted(&server(&[]), "idle_session_timeout").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-long"]
+async fn connections_turn_off_the_timeout_of_transactions() {
+    assert_lifted(&PostgresServer::start_18(&[]), "transaction_timeout").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-long"]
+async fn slots_outlast_their_idle_timeout_during_a_snapshot() {
+    let database = PostgresServer::start_18(&["idle_replication_slot_timeout=12s"]);
+    create(&database, "t", "n int");
+    database.psql("INSERT INTO t SELECT generate_series(1, 1000)");
+    let given = settings(&database, "t", &["id INT"], 1);
+    let mut jobs = Vec::new();
+    for given in [given.clone(), with(&given, &[("temporary_slot", "true")])] {
+        let mut job = Job::submit(&given).await.unwrap();
+        job.batch_rows = 2;
+        job.read_until(|job| !job.seen.changes.is_empty()).await;
+        jobs.push(job);
+    }
+    // Backpressure holds the snapshots. The server invalidates slots at its checkpoints.
+    database.psql("SELECT pg_sleep(14)");
+    database.psql("CHECKPOINT");
+    database.psql("INSERT INTO t VALUES (0)");
+    for job in &mut jobs {
+        job.catch_up(&database).await;
+        job.assert_rows(&database, "SELECT id FROM t");
+    }
 }

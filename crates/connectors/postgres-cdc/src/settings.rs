@@ -92,7 +92,7 @@ impl SourceSettings {
     /// Reads and checks them; `None` after recording problems.
     pub fn read(settings: &Settings<'_>) -> Option<SourceSettings> {
         let own = SOURCE.on(settings);
-        let server = Server::of_source(&SOURCE, settings, "root_certificate");
+        let server = Server::of_source(&SOURCE, settings, crate::options::TLS_NAMES);
         let (slot, publication) = read_names(settings);
         let key: Vec<String> = own.value("key");
         let known = ["database_name", "schema_name", "table_name", "op_ts", "row_kind"];

@@ -93,6 +93,18 @@ pub fn drop_statement(settings: &SourceSettings) -> String {
     format!("SELECT pg_drop_replication_slot('{}')", settings.slot)
 }
 
+/// The statement that uses the slot without moving it, once a quarter of `idle_replication_slot_timeout` has
+/// passed. Not more often, because the server reads the log from the slot's `restart_lsn` for it. Through
+/// JSON, because older servers lack the column.
+pub fn keep_alive_statement(settings: &SourceSettings) -> String {
+    format!(
+        "SELECT pg_replication_slot_advance(slot_name, confirmed_flush_lsn)::text FROM pg_replication_slots s
+        WHERE slot_name = '{}' AND now() - (to_jsonb(s) ->> 'inactive_since')::timestamptz
+            > nullif(current_setting('idle_replication_slot_timeout', true), '0')::interval / 4",
+        settings.slot
+    )
+}
+
 /// The error for a slot that cannot give the changes from `needed` on.
 pub fn lost(settings: &SourceSettings, what: impl Display, needed: Option<Lsn>) -> OperatorError {
     let SourceSettings { slot, table, .. } = settings;

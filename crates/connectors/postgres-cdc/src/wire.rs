@@ -38,6 +38,11 @@ const OWN_SETTINGS: [(&str, &str); 5] = [
     ("tcp_keepalives_idle", "60"),
 ];
 
+/// Turns off the limits that only newer servers have. Older ones would refuse a login that names them.
+pub const LIFT_NEWER_TIMEOUTS: &str = "
+    SELECT set_config(name, '0', false) FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name
+    WHERE current_setting(name, true) <> '0'";
+
 /// The values of a row; `None` is null.
 pub type Row = Vec<Option<Bytes>>;
 
@@ -116,6 +121,7 @@ impl Dialer {
         let parameters = names.into_iter().chain(SESSION_SETTINGS.iter().copied()).chain(OWN_SETTINGS);
         wire.outgoing.send(|out| frontend::startup_message(parameters, out)).await?;
         server.in_time(wire.log_in(&self.settings)).await?;
+        wire.command(LIFT_NEWER_TIMEOUTS).await?;
         Ok(wire)
     }
 
