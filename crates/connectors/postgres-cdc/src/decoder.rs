@@ -266,7 +266,7 @@ impl<'a> Decoder<'a> {
     fn is_newer(&self, name: &String, columns: &[Column]) -> bool {
         let table = &self.followed.table;
         let mut older = table.columns.iter().take_while(|of| of.name != *name);
-        !table.primary_key.contains(name)
+        !self.followed.identity.key.contains(name)
             && columns.last().is_some_and(|last| older.any(|of| of.name == last.name))
     }
 

@@ -22,7 +22,7 @@ pub struct Identity {
     pub system: String,
     /// The ids of the database and the table.
     pub table: String,
-    /// The columns of the primary key, in its order.
+    /// The columns of the primary key, or of the unique index in its place, in their order.
     pub key: Vec<String>,
     /// The [`type_signature`] of each column that is read.
     pub types: BTreeMap<String, String>,

@@ -10,7 +10,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
 use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type;
-use weir_postgres::{Column, Connection, Table, failure, quote, values};
+use weir_postgres::{Column, Connection, Table, UniqueIndex, failure, quote, values};
 
 use crate::identity::{Identity, differing, is_text, type_signature};
 use crate::position::Key;
@@ -56,7 +56,7 @@ const COLUMNS: &str = "
 pub struct Followed {
     pub table: Table,
     pub identity: Identity,
-    /// The columns of a row: those that are declared, and then those of the primary key.
+    /// The columns of a row: those that are declared, and then those of the key.
     pub columns: Vec<String>,
     /// For each column of the key, what makes a text compare like it: `::text COLLATE "C"`.
     pub key_casts: Vec<String>,
@@ -142,8 +142,9 @@ pub async fn inspect(client: &Client, settings: &SourceSettings) -> Result<Follo
         return Err(not_ready(problem, fix));
     };
     check_table(&table, settings)?;
+    let key = choose_key(&table, settings)?;
     let declared = settings.fields.iter().map(|field| field.name());
-    let columns: Vec<String> = declared.chain(&table.primary_key).cloned().collect();
+    let columns: Vec<String> = declared.chain(&key).cloned().collect();
     let (mut identity, key_casts) = check_columns(client, settings, &table, &columns, version).await?;
     let mut publication = Publication::default();
     if settings.start != Start::Snapshot {
@@ -153,7 +154,7 @@ pub async fn inspect(client: &Client, settings: &SourceSettings) -> Result<Follo
     }
     let born_partitions = storage::inspect(client, settings, &table, &mut identity).await?;
     identity.stamps.extend(publication.stamps.iter().cloned());
-    let (id, key) = (format!("{database}/{}", table.oid), table.primary_key.clone());
+    let id = format!("{database}/{}", table.oid);
     for field in &settings.fields {
         let (of, nulls) =
             (data_type::name(field.data_type()), if field.is_nullable() { "" } else { " NOT NULL" });
@@ -176,7 +177,7 @@ impl Followed {
         } else if now.table != was.table {
             "was replaced by another of that name".to_owned()
         } else if now.key != was.key {
-            "has another primary key".to_owned()
+            "has another primary key, or another unique index in its place".to_owned()
         } else if let Some(column) = differing(&now.numbers, &was.numbers).next() {
             format!("has another column under the name '{column}'")
         } else if let Some(column) = differing(&now.collations, &was.collations).next() {
@@ -267,26 +268,55 @@ async fn check_server(client: &Client, settings: &SourceSettings) -> Result<(Str
 }
 
 fn check_table(table: &Table, settings: &SourceSettings) -> Result<()> {
-    let (name, key) = (&table.name, &table.primary_key);
-    let set = |columns: &[String]| columns.iter().cloned().collect::<BTreeSet<_>>();
+    let name = &table.name;
     let (problem, fix) = if !matches!(table.kind, 'r' | 'p') {
-        ("is a view or a foreign table".to_owned(), "name a table that stores its rows".to_owned())
+        ("is a view or a foreign table", "name a table that stores its rows".to_owned())
     } else if !table.is_logged && settings.start != Start::Snapshot {
-        ("is not logged".to_owned(), format!("run: ALTER TABLE {name} SET LOGGED"))
-    } else if key.is_empty() {
-        ("has no primary key".to_owned(), format!("run: ALTER TABLE {name} ADD PRIMARY KEY (...)"))
+        ("is not logged", format!("run: ALTER TABLE {name} SET LOGGED"))
     } else if table.unique_indexes.iter().any(|index| index.is_primary && index.is_deferrable) {
-        ("has a deferrable primary key, which rows can share".to_owned(), "make it NOT DEFERRABLE".to_owned())
-    } else if !settings.key.is_empty() && set(&settings.key) != set(key) {
-        (format!("has the primary key ({})", key.join(", ")), "declare that one".to_owned())
+        ("has a deferrable primary key, which rows can share", "make it NOT DEFERRABLE".to_owned())
     } else {
         return Ok(());
     };
     Err(not_ready(format!("the table {name} {problem}"), fix))
 }
 
+/// The columns that tell rows apart: those of the primary key, or else of a unique index without nulls. Of
+/// several such indexes it takes the declared one, or else the oldest, so that a new index changes nothing.
+fn choose_key(table: &Table, settings: &SourceSettings) -> Result<Vec<String>> {
+    let has_primary_key = !table.primary_key.is_empty();
+    let is_required = |name: &String| table.column(name).is_some_and(|column| !column.is_nullable);
+    let is_key = |index: &&UniqueIndex| {
+        index.is_primary || !has_primary_key && !index.is_deferrable && index.columns.iter().all(is_required)
+    };
+    let keys = Vec::from_iter(table.unique_indexes.iter().filter(is_key));
+    let declared = BTreeSet::from_iter(&settings.key);
+    for index in &keys {
+        if declared.is_empty() || declared == BTreeSet::from_iter(&index.columns) {
+            return Ok(index.columns.clone());
+        }
+    }
+    let name = &table.name;
+    let Some(first) = keys.first() else {
+        return Err(not_ready(
+            format!("the table {name} has no primary key, and no unique index on NOT NULL columns"),
+            format!("run: ALTER TABLE {name} ADD PRIMARY KEY (...)"),
+        ));
+    };
+    let kind = if has_primary_key { "primary" } else { "unique" };
+    let problem = format!("the table {name} has the {kind} key ({})", first.columns.join(", "));
+    Err(not_ready(problem, "declare that one"))
+}
+
+/// Whether the table needs `REPLICA IDENTITY FULL`. Without a primary key, `DEFAULT` logs no key at all, and
+/// the server refuses the updates of such a table once it is published.
+pub fn needs_full_identity(table: &Table, settings: &SourceSettings) -> bool {
+    settings.needs_old_rows || table.primary_key.is_empty()
+}
+
 fn check_replica_identity(table: &Table, settings: &SourceSettings) -> Result<()> {
-    if table.replica_identity == 'f' || table.replica_identity == 'd' && !settings.needs_old_rows {
+    if table.replica_identity == 'f' || table.replica_identity == 'd' && !needs_full_identity(table, settings)
+    {
         return Ok(());
     }
     let fix = format!("run: ALTER TABLE {} REPLICA IDENTITY FULL", table.name);

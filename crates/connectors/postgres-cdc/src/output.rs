@@ -82,7 +82,7 @@ impl Output {
         Ok(Output { position: Position::default(), rows, settings, table, outlet })
     }
 
-    /// The values of a row's primary key, which follow those of the declared columns.
+    /// The values of a row's key, which follow those of the declared columns.
     pub fn key_of(&self, row: &Row) -> Key {
         let values = row[self.settings.fields.len()..].iter();
         values.map(|value| String::from_utf8_lossy(value.as_deref().unwrap_or_default()).into()).collect()

@@ -45,7 +45,7 @@ pub struct Timeline {
     pub begin: Option<Lsn>,
 }
 
-/// The values of a primary key, as the server prints them.
+/// The values of a key, as the server prints them.
 pub type Key = Vec<String>;
 
 /// A range of keys that was read as of one point in the log. It begins after the segment before it.

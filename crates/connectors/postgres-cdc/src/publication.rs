@@ -6,7 +6,7 @@ use tokio_postgres::Client;
 use weir_connector_api::Result;
 use weir_postgres::{Table, quote};
 
-use crate::inspect::{REBUILD, ask, ask_one, not_ready, only};
+use crate::inspect::{REBUILD, ask, ask_one, needs_full_identity, not_ready, only};
 use crate::settings::SourceSettings;
 
 /// The comment on a publication that Weir has created.
@@ -106,6 +106,7 @@ pub async fn inspect(
     let first = if omits_generated { format!("{alter} SET ({GENERATED}); ") } else { String::new() };
     let add = format!("{first}{alter} ADD TABLE {only}");
     let reads_generated = table.columns.iter().any(|of| of.is_generated && columns.contains(&of.name));
+    let needs_full = needs_full_identity(table, settings);
     let (problem, fix) = if !is("has_all_kinds") {
         let fix = format!("{first}{alter} SET (publish = 'insert, update, delete, truncate')");
         ("leaves out some kinds of changes", fix)
@@ -116,7 +117,7 @@ pub async fn inspect(
     } else if !is("has_table") {
         ("does not have the table", add)
     } else if omits_generated
-        && (reads_generated && !is("is_whole") || settings.needs_old_rows && table.replica_identity != 'f')
+        && (reads_generated && !is("is_whole") || needs_full && table.replica_identity != 'f')
     {
         ("leaves out generated columns", format!("{alter} SET ({GENERATED})"))
     } else if !is("is_whole") {
@@ -163,13 +164,16 @@ async fn virtual_harm(
     settings: &SourceSettings,
     table: &Table,
 ) -> Result<Option<(String, &'static str)>> {
-    Ok(ask(client, VIRTUAL, &[&table.oid, &settings.needs_old_rows]).await?.first().map(|row| {
+    let needs_full = needs_full_identity(table, settings);
+    Ok(ask(client, VIRTUAL, &[&table.oid, &needs_full]).await?.first().map(|row| {
         let (table, column): (_, &str) = (&table.name, row.get(0));
         let problem = format!(
             "the table {table} has the virtual generated column '{column}', so PostgreSQL refuses its \
              updates and deletes while it is published with REPLICA IDENTITY FULL"
         );
-        (problem, "make the column STORED, or use REPLICA IDENTITY DEFAULT with the changelog mode 'upsert'")
+        let fix = "make the column STORED, or use a primary key and REPLICA IDENTITY DEFAULT with the \
+                   changelog mode 'upsert'";
+        (problem, fix)
     }))
 }
 

@@ -45,7 +45,8 @@ async fn table_or_slot_that_cannot_be_followed_is_refused() {
     let database = server(&["max_replication_slots=2"]);
     create(&database, "t", "n text, twice int GENERATED ALWAYS AS (2 * id) STORED");
     database.psql(
-        "CREATE TABLE keyless (id int); CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE);
+        "CREATE TABLE keyless (id int UNIQUE, n int NOT NULL UNIQUE DEFERRABLE);
+         CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE);
          CREATE VIEW shown AS SELECT 1 id; CREATE SCHEMA hidden; CREATE EXTENSION citext SCHEMA hidden;
          CREATE TABLE mails (id hidden.citext PRIMARY KEY); ALTER TABLE mails REPLICA IDENTITY FULL",
     );
@@ -72,4 +73,25 @@ async fn table_or_slot_that_cannot_be_followed_is_refused() {
 
     let database = server(&["wal_level=replica"]);
     refusal(&settings(&database, "t", &["id INT"], 1), "ALTER SYSTEM SET wal_level = logical").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unique_index_without_nulls_serves_as_the_key() {
+    let database = server(&[]);
+    database.psql(
+        "CREATE TABLE t (a int NOT NULL, b int NOT NULL, n int NOT NULL UNIQUE);
+         CREATE UNIQUE INDEX pair ON t (b, a); INSERT INTO t VALUES (1, 1, 1), (1, 2, 2)",
+    );
+    let columns = ["a INT", "b INT", "n INT"];
+    refusal(&settings(&database, "t", &columns, 1), "has the unique key (n)").await;
+    let given = with(&settings(&database, "t", &columns, 2), &[("changelog_mode", "upsert")]);
+    database.psql(refusal(&given, "old rows").await.split_once("run: ").unwrap().1);
+    let mut job = Job::started(&database, &given).await;
+    database.psql("DELETE FROM t WHERE b = 1; UPDATE t SET a = 3; INSERT INTO t VALUES (2, 1, 3)");
+    job.catch_up(&database).await;
+    job.assert_rows(&database, "TABLE t");
+    let saved = job.checkpoint();
+    job.restore(&saved);
+    database.psql("DROP INDEX pair");
+    assert_eq!(job.failure().await.code, SETUP);
 }

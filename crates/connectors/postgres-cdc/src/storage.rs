@@ -9,7 +9,7 @@ use weir_connector_api::Result;
 use weir_postgres::Table;
 
 use crate::identity::Identity;
-use crate::inspect::{ask, ask_one, not_ready, only};
+use crate::inspect::{ask, ask_one, needs_full_identity, not_ready, only};
 use crate::settings::{SourceSettings, Start};
 
 /// The column `is_born` says whether it was created as a partition. `ATTACH PARTITION` rewrites all columns
@@ -70,7 +70,7 @@ pub async fn inspect(
             let fix = format!("run: ALTER TABLE {name} SET LOGGED");
             return Err(not_ready(format!("the partition {name} is not logged"), fix));
         }
-        if identity != "f" && (settings.needs_old_rows || identity != "d") {
+        if identity != "f" && (needs_full_identity(table, settings) || identity != "d") {
             let fix = format!("run: ALTER TABLE {name} REPLICA IDENTITY FULL");
             return Err(not_ready(format!("the partition {name} does not log old rows"), fix));
         }
@@ -110,11 +110,13 @@ pub async fn was_reloaded(client: &Client, table: &Table) -> Result<bool> {
             GROUP BY 1 ORDER BY count(*) DESC, 1 DESC LIMIT 1) most
         WHERE command <= (
             SELECT min(c.cmin::text::int8) FROM pg_index JOIN pg_class c ON c.oid IN (indrelid, indexrelid)
-            WHERE indrelid = $1 AND indisprimary AND age(c.xmin) = most.age)
+            WHERE indrelid = $1 AND (indisprimary OR indisunique AND $2) AND age(c.xmin) = most.age)
         AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = $1 AND age(xmin) BETWEEN 0 AND most.age)",
         only(table)
     );
-    Ok(may_read(client, table).await? && !ask(client, &sql, &[&table.oid]).await?.is_empty())
+    let lacks_primary_key = table.primary_key.is_empty();
+    Ok(may_read(client, table).await?
+        && !ask(client, &sql, &[&table.oid, &lacks_primary_key]).await?.is_empty())
 }
 
 /// Rights to single columns do not cover those of the system.
