@@ -155,6 +155,25 @@ fn fraud_example_makes_dead_letters_of_payments_without_ids() {
     assert_eq!(column("decisions.jsonl", "txn_id"), [4]);
 }
 
+#[test]
+fn only_an_overwrite_replaces_the_file_of_a_table() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let table =
+        "CREATE TABLE t (n INT) WITH ('connector' = 'filesystem', 'path' = 't.csv', 'format' = 'csv')";
+    for (insert, is_refused, rows) in [
+        ("INTO t VALUES (1)", false, "1\n"),
+        ("INTO t VALUES (2)", true, "1\n"),
+        ("OVERWRITE t VALUES (3)", false, "3\n"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
+        command.args(["sql", "-e", &format!("{table}; INSERT {insert}")]).current_dir(directory.path());
+        let output = command.stdin(Stdio::null()).output().expect("weir runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(said.contains("file-overwrite-refused"), is_refused, "{said}");
+        assert_eq!(std::fs::read_to_string(directory.path().join("t.csv")).expect("it is there"), rows);
+    }
+}
+
 #[cfg(feature = "delta")]
 #[test]
 fn directory_of_a_delta_table_gives_its_newest_rows() {

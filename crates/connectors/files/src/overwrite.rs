@@ -10,7 +10,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use weir_connector_api::{OperatorError, Result};
+use weir_connector_api::{CommitControl, OperatorError, Result, SettingsMap};
 use weir_connector_spec::Takes::{Boolean, Structure};
 use weir_connector_spec::{Setting, setting};
 use weir_core::{Settings, Value};
@@ -29,6 +29,8 @@ use crate::{lake, private, success};
 
 /// The code of the error that says why files are not replaced.
 const REFUSED: &str = "file-overwrite-refused";
+/// The setting. A single file is replaced if it is absent, and kept if it is `false`.
+pub(crate) const OVERWRITE: &str = "overwrite";
 const PARTITION: &str = "overwrite_partition";
 
 /// The room for the lists of all writers. They travel together, in a manifest and an order of at most 64 MiB.
@@ -39,10 +41,11 @@ const NAME_OVERHEAD_BYTES: usize = 8;
 /// The settings of `file_sink` for overwriting.
 pub(crate) const SETTINGS: &[Setting] = &[
     setting(
-        "overwrite",
+        OVERWRITE,
         Boolean,
         "When the job has succeeded, removes the older files of the partitions that got rows, or of a \
-         directory without partitions: `INSERT OVERWRITE`.",
+         directory without partitions: `INSERT OVERWRITE`. Set to `false`, as by `INSERT INTO`, it refuses \
+         to replace a single file that is not empty.",
     )
     .or("false"),
     setting(
@@ -66,7 +69,7 @@ impl Overwrite {
     /// Reads the settings; `None` if the sink does not overwrite.
     pub(crate) fn read(settings: &Settings<'_>, partition_by: &[String]) -> Option<Overwrite> {
         let given = settings.get(PARTITION);
-        if !SINK.on(settings).value::<bool>("overwrite") {
+        if !SINK.on(settings).value::<bool>(OVERWRITE) {
             given.inspect(|_| settings.problem(PARTITION, "needs `overwrite: true`"));
             return None;
         }
@@ -74,7 +77,7 @@ impl Overwrite {
             let reason = format!(
                 "the directories of '{name}' are hidden, and their files would stay: rename the column"
             );
-            settings.problem("overwrite", reason);
+            settings.problem(OVERWRITE, reason);
         }
         let values = given.and_then(Value::as_map);
         let is_known =
@@ -270,6 +273,31 @@ impl OldFiles {
         let message = format!("cannot overwrite '{}', because '{file}' {why}", self.directory.display());
         OperatorError::user(REFUSED, message)
     }
+}
+
+/// Lets a restored sink replace its own file: its state has all the rows that it has published there.
+pub(crate) fn carry_over(before: &SettingsMap, settings: &mut SettingsMap) {
+    if settings.get(OVERWRITE) == Some(&Value::Bool(false)) && before.get("path") == settings.get("path") {
+        settings.remove(OVERWRITE);
+    }
+}
+
+/// Refuses a single file that is not empty, because publishing would replace it. Blocks its thread.
+///
+/// **Errors**: `file-overwrite-refused`; `sink-io`.
+pub(crate) fn check_file_is_empty(settings: &SinkSettings, access: BucketAccess) -> Result<()> {
+    let (directory, Some(file)) = settings.split_path()? else { return Ok(()) };
+    let path = directory.join(file);
+    let storage = OutputStorages::new(access, CommitControl::default()).of(&path)?;
+    if storage.size(&path)?.is_none_or(|bytes| bytes == 0) {
+        return Ok(());
+    }
+    let message = format!(
+        "'{}' is not empty, and rows cannot be added to a single file: replace it with INSERT OVERWRITE, \
+         remove it, or write to a directory, whose path ends in /",
+        settings.path
+    );
+    Err(OperatorError::user(REFUSED, message))
 }
 
 /// Refuses to overwrite a single file whose path is that of a directory, as Spark names them. A bucket would

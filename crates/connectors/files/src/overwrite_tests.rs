@@ -264,3 +264,32 @@ fn directory_is_not_taken_for_a_file(server: &Store) {
     overwrite(&on_disk(&directory.path().join("t.csv/"), Value::Null), &[2]).unwrap();
     assert_eq!(lines(directory.path()), ["2,2"]);
 }
+
+#[tokio::test]
+async fn single_file_with_rows_is_kept_unless_it_is_overwritten_or_its_job_is_restored() {
+    let directory = directory_with(&["full.csv"]);
+    fs::write(directory.path().join("empty.csv"), "").unwrap();
+    let writing = |name: &str, overwrite: Option<bool>| {
+        let mut settings = crate::sink_tests::settings(&directory.path().join(name), &[]);
+        settings.extend(overwrite.map(|overwrite| ("overwrite".to_owned(), Value::Bool(overwrite))));
+        settings
+    };
+    let restored_from = |name: &str| {
+        let mut settings = writing("full.csv", Some(false));
+        crate::overwrite::carry_over(&writing(name, Some(false)), &mut settings);
+        settings
+    };
+    for refused in [writing("full.csv", Some(false)), restored_from("other.csv")] {
+        let error = SINK.settings_at_submission(&refused).await.expect_err("it has rows");
+        assert!(error.message.contains("INSERT OVERWRITE"), "{error}");
+    }
+    for accepted in [
+        writing("new.csv", Some(false)),
+        writing("empty.csv", Some(false)),
+        writing("full.csv", Some(true)),
+        writing("full.csv", None),
+        restored_from("full.csv"),
+    ] {
+        SINK.settings_at_submission(&accepted).await.expect("it loses no rows unasked");
+    }
+}

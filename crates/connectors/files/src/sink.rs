@@ -17,8 +17,8 @@
 //! Until it is published, a part is a hidden file beside its target (`names.rs`). Parts of a directory become
 //! visible when their checkpoint is complete. A single file is written by one subtask and becomes visible at
 //! the end: each checkpoint finishes a hidden part, the list of parts is the state of the sink, and the
-//! committer joins them. It replaces an older file in one step. An empty result writes a file without rows,
-//! or leaves the directory empty.
+//! committer joins them. It replaces an older file in one step; `overwrite: false` refuses to begin if there
+//! is one. An empty result writes a file without rows, or leaves the directory empty.
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
@@ -85,6 +85,15 @@ impl ConfiguredFileSink {
             checked.map_err(|error| OperatorError::internal("resolving a name panicked").because(error))?;
         checked.map_err(|error| unusable(&error))
     }
+
+    async fn check_older_file(&self) -> Result<()> {
+        if !self.settings.keeps_older_file {
+            return Ok(());
+        }
+        self.check_host().await?;
+        let (settings, access) = (self.settings.clone(), self.access.clone());
+        crate::committer::run(move || crate::overwrite::check_file_is_empty(&settings, access)).await
+    }
 }
 
 impl SinkFactory for FileSink {
@@ -134,6 +143,7 @@ impl Sink for ConfiguredFileSink {
     }
 
     async fn settings_at_submission(self: Box<Self>, given: &SettingsMap) -> Result<SettingsMap> {
+        self.check_older_file().await?;
         if given.contains_key(bucket_layout::IF_NEW) {
             self.check_host().await?;
             let given = given.clone();
@@ -152,6 +162,10 @@ impl Sink for ConfiguredFileSink {
         self.check_host().await?;
         // A later attempt may meet a refusal that passes, as while keys are replaced.
         let is_first = context.token.attempt.0 <= 1;
+        if is_first && context.restored.is_empty() {
+            // The coordinator may have looked at another disk.
+            self.check_older_file().await?;
+        }
         let opened = FileSinkWriter::open(self.settings, &self.access, context).await;
         Ok(Box::new(opened.map_err(|error| if is_first { final_if_refused(error) } else { error })?))
     }

@@ -30,7 +30,7 @@ use crate::bucket_settings::read_s3;
 use crate::compression::Compression;
 use crate::held_parts::{self, RollingPolicy};
 use crate::options::{PARQUET_COMPRESSION, SINK};
-use crate::overwrite::Overwrite;
+use crate::overwrite::{OVERWRITE, Overwrite};
 use crate::part::PartKind;
 use crate::partitions::{PARTITION_BY, Partitions, read_null_name};
 use crate::settings::format_of_name;
@@ -91,6 +91,8 @@ pub struct SinkSettings {
     pub rolling_risk: Option<&'static str>,
     /// What the output replaces, if it does.
     pub(crate) overwrite: Option<Overwrite>,
+    /// Whether the path names one file, which must be missing or empty when the job begins.
+    pub keeps_older_file: bool,
     /// How a bucket is reached.
     pub s3: S3Options,
 }
@@ -170,6 +172,7 @@ impl SinkSettings {
         }
         let format = format?;
         let rolling_policy = RollingPolicy::read(settings, format, is_single_file);
+        let overwrite = Overwrite::read(settings, partition_by.as_deref().unwrap_or_default());
         Some(SinkSettings {
             path,
             is_single_file,
@@ -184,7 +187,8 @@ impl SinkSettings {
             is_snappy: word == Some("snappy"),
             parquet_codec: codec.or(word).and_then(parquet_codec).unwrap_or_else(usual_parquet_codec),
             upsert_key,
-            overwrite: Overwrite::read(settings, partition_by.as_deref().unwrap_or_default()),
+            keeps_older_file: is_single_file && overwrite.is_none() && settings.has(OVERWRITE),
+            overwrite,
             partition_by,
             null_partition: read_null_name(settings),
             success_files,

@@ -12,7 +12,9 @@ use weir_formats::table as formats;
 
 use crate::bucket_layout;
 use crate::options::PARQUET_COMPRESSION;
+use crate::overwrite::{self, OVERWRITE};
 use crate::partitions::PARTITION_BY;
+use crate::settings::format_of_name;
 
 const DIRECTORIES: &str = "sink.partition-directories";
 
@@ -74,7 +76,11 @@ impl TableRules for FileTables {
         let rolls = !table.under("sink.rolling-policy.").is_empty();
         let is_single = is_bounded && directory_columns(table).is_empty() && !rolls;
         let end = if is_single || path.ends_with('/') { "" } else { "/" };
-        draft.put("path", &["path"], text(path + end));
+        let path = path + end;
+        if format_of_name(&path).is_some() && !path.ends_with('/') && !overwrites(table) {
+            draft.set(OVERWRITE, Value::Bool(false));
+        }
+        draft.put("path", &["path"], text(path));
         if !directory_columns(table).is_empty() {
             draft.set("partition_by", texts(directory_columns(table)));
         }
@@ -101,6 +107,7 @@ impl TableRules for FileTables {
 
     fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
         bucket_layout::carry_over(before, settings);
+        overwrite::carry_over(before, settings);
     }
 
     fn replaced_file<'s>(&self, settings: &'s BTreeMap<String, Value>) -> Option<&'s str> {
