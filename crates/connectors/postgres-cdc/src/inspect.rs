@@ -16,8 +16,8 @@ use crate::identity::{Identity, differing, is_text, type_signature};
 use crate::position::Key;
 use crate::publication::{self, Publication};
 use crate::settings::{SourceSettings, Start};
-use crate::storage;
 use crate::wire::LIFT_NEWER_TIMEOUTS;
+use crate::{shards, storage};
 
 /// Error code of a server or table that is not ready to be followed.
 pub const SETUP: &str = "postgres-cdc-setup";
@@ -142,6 +142,7 @@ pub async fn inspect(client: &Client, settings: &SourceSettings) -> Result<Follo
         return Err(not_ready(problem, fix));
     };
     check_table(&table, settings)?;
+    shards::check_children(client, settings, &table).await?;
     let key = choose_key(&table, settings)?;
     let declared = settings.fields.iter().map(|field| field.name());
     let columns: Vec<String> = declared.chain(&key).cloned().collect();
@@ -237,7 +238,7 @@ impl Followed {
         }
     }
 
-    /// Its name in a query. Tables that inherit from it are neither published nor read.
+    /// Its name in a query. Tables that inherit from it are read as shards of their own.
     pub fn only(&self) -> String {
         only(&self.table)
     }

@@ -95,3 +95,28 @@ async fn unique_index_without_nulls_serves_as_the_key() {
     database.psql("DROP INDEX pair");
     assert_eq!(job.failure().await.code, SETUP);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inheriting_table_stops_the_job_and_is_read_by_the_pattern_that_the_error_names() {
+    let database = server(&[]);
+    create(&database, "t", "n int");
+    database.psql("INSERT INTO t VALUES (1, 1)");
+    let given = settings(&database, "t", &["id INT", "n INT"], 1);
+    let mut job = Job::started(&database, &given).await;
+    database.psql(
+        "CREATE TABLE child (card text, PRIMARY KEY (id)) INHERITS (t);
+         ALTER TABLE child REPLICA IDENTITY FULL; INSERT INTO child VALUES (2, 2)",
+    );
+    let remedy = "'schema-name' = 'public' and 'table-name' = 't|child'";
+    let error = job.failure().await;
+    assert!(error.code == SETUP && error.message.contains(remedy), "{error}");
+    drop(job);
+    refusal(&with(&given, &[("start", "snapshot")]), remedy).await;
+    refusal(&with(&given, &[("table_name", "t|other")]), "'table-name' = 't|other|child'").await;
+
+    let given = with(&given, &[("table_name", "t|child"), ("unique_keys", "true"), ("slot_name", "both")]);
+    let mut job = Job::started(&database, &given).await;
+    database.psql("UPDATE t SET n = n + 1; INSERT INTO child VALUES (3, 3)");
+    job.catch_up(&database).await;
+    job.assert_rows(&database, "TABLE t");
+}

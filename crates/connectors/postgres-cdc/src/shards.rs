@@ -3,16 +3,16 @@
 //!
 //! Names are patterns only if no table has them when the job is submitted. The stored form tells which holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 use weir_connector_api::{Result, Split};
 use weir_core::{Settings, Value};
 use weir_postgres::cdc::MetadataField;
-use weir_postgres::{TableName, failure};
+use weir_postgres::{Table, TableName, failure};
 
-use crate::inspect::{ask, changed, not_ready};
+use crate::inspect::{REBUILD, ask, changed, not_ready};
 use crate::migrate;
 use crate::position::{Lsn, Point, Position, Submission, damaged};
 use crate::settings::{SourceSettings, Start};
@@ -37,6 +37,13 @@ const MATCHING: &str = "
         SELECT FROM pg_partition_ancestors(own.oid::regclass) parent
         WHERE parent.relid <> own.oid AND parent.relid IN (SELECT oid FROM matching))
     ORDER BY 1, 2";
+
+const DESCENDANTS: &str = "
+    WITH RECURSIVE tree(oid) AS (
+        SELECT inhrelid FROM pg_inherits WHERE inhparent = $1
+      UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid)
+    SELECT n.nspname::text, c.relname::text
+    FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 2";
 
 /// The name of a table that matches a pattern.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -82,6 +89,56 @@ pub async fn check_detached(client: &Client, settings: &SourceSettings, lost: &[
     let Some((name, _)) = matching.iter().find(|(_, id)| lost.contains(&id)) else { return Ok(()) };
     let name = name.in_catalog();
     Err(changed(settings, format!("has lost the partition {name}, which would be read as a new table")))
+}
+
+/// Checks that each table that inherits from this one is a shard. A query of the parent has their rows, but
+/// the log has those under their own names, and the parent's key does not cover them.
+///
+/// **Errors**: `postgres-cdc-setup`, with the pattern that reads them.
+pub async fn check_children(client: &Client, settings: &SourceSettings, table: &Table) -> Result<()> {
+    if table.kind == 'p' {
+        return Ok(());
+    }
+    let rows = ask(client, DESCENDANTS, &[&table.oid]).await?;
+    let mut unread =
+        Vec::from_iter(rows.iter().map(|row| ShardName { schema: row.get(0), table: row.get(1) }));
+    if settings.pattern.is_some() && !unread.is_empty() {
+        let shards = BTreeSet::from_iter(matching(client, settings).await?);
+        unread.retain(|child| !shards.contains(child));
+    }
+    let Some(first) = unread.first() else { return Ok(()) };
+    let named = settings.pattern.as_ref().unwrap_or(&settings.table);
+    let is_pattern = settings.pattern.is_some();
+    let own_schema = named.schema.as_deref().unwrap_or_default();
+    let schemas = widened(own_schema, is_pattern, unread.iter().map(|child| &child.schema));
+    let tables = widened(&named.name, is_pattern, unread.iter().map(|child| &child.table));
+    Err(not_ready(
+        format!("the rows of {}, which inherits from {}, would be left out", first.in_catalog(), table.name),
+        format!(
+            "read them as shards, with 'schema-name' = '{schemas}' and 'table-name' = '{tables}', and if the \
+             job has run, {REBUILD}"
+        ),
+    ))
+}
+
+/// A pattern for all that a setting selects, and for these names.
+fn widened<'a>(setting: &str, is_pattern: bool, names: impl Iterator<Item = &'a String>) -> String {
+    let own = if is_pattern { setting.to_owned() } else { escaped(setting) };
+    let mut others = BTreeSet::from_iter(names.map(String::as_str).map(escaped));
+    others.remove(&own);
+    Vec::from_iter([own].into_iter().chain(others)).join("|")
+}
+
+/// The regular expression for a name.
+fn escaped(name: &str) -> String {
+    let mut pattern = String::new();
+    for character in name.chars() {
+        if r"\.[]{}()|?*+^$".contains(character) {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern
 }
 
 async fn matching_with_ids(client: &Client, settings: &SourceSettings) -> Result<Vec<(ShardName, String)>> {
