@@ -14,6 +14,9 @@
 //! little, and then starts with a warning: it holds slots and committed output meanwhile, and the error may
 //! never pass.
 //!
+//! Before each later discovery the source sees the finished splits of the last checkpoint, since only their
+//! positions tell how much was read. If one of them has got more input, the job fails.
+//!
 //! A coordinator that has adopted tasks learns their splits from their first checkpoint, and discovers new
 //! ones only then. It triggers that checkpoint at once: a job without periodic checkpoints never saw a new
 //! file again.
@@ -23,7 +26,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use weir_checkpoint::Manifest;
-use weir_connector_api::OperatorError;
+use weir_connector_api::{OperatorError, Split};
 use weir_core::error::report;
 use weir_core::{ErrorDomain, FencingToken, OperatorUid, RetryHint, Value};
 use weir_graph::JobPlan;
@@ -38,6 +41,7 @@ use super::quiet_sources::discovery_pause;
 use super::state::TaskKey;
 use crate::config::seconds;
 use crate::splits::enumerate::SplitListing;
+use crate::splits::positions::{owned, splits_in};
 use crate::splits::source::SourceSplits;
 use crate::wire;
 
@@ -52,15 +56,17 @@ pub(super) type Discovered = Result<Vec<Value>, NotDiscovered>;
 
 /// Why a source could not tell its new splits.
 pub(super) struct NotDiscovered {
-    reason: String,
+    pub(super) reason: String,
     /// Whether the outside system may answer later.
     may_heal: bool,
+    /// The error code, if the job must fail because it has missed input.
+    pub(super) fatal_code: Option<&'static str>,
 }
 
 impl From<OperatorError> for NotDiscovered {
     fn from(error: OperatorError) -> Self {
         let may_heal = error.domain == ErrorDomain::External && error.retry != RetryHint::GiveUp;
-        NotDiscovered { reason: format!("{} [{}]", report(&error), error.code), may_heal }
+        NotDiscovered { reason: format!("{} [{}]", report(&error), error.code), may_heal, fatal_code: None }
     }
 }
 
@@ -68,6 +74,8 @@ impl From<OperatorError> for NotDiscovered {
 pub(super) struct Discovery {
     listing: SplitListing,
     splits: Splits,
+    /// The finished splits in the last checkpoint of the attempt, of each source that discovers.
+    finished: BTreeMap<OperatorUid, Vec<Split>>,
     /// The tasks were adopted. Their first checkpoint tells which splits they have.
     awaits_checkpoint: bool,
     /// How much longer the attempt may wait for the splits that it has missed.
@@ -81,6 +89,7 @@ impl Discovery {
         Discovery {
             listing,
             splits: Splits::new(),
+            finished: BTreeMap::new(),
             awaits_checkpoint: false,
             missed_wait_left: MISSED_WAIT_MAX,
             failing: BTreeSet::new(),
@@ -144,7 +153,7 @@ impl Discovery {
         }
         let sources = job.operators(PlannedRole::Source);
         let asked = sources.filter(|source| self.interval(source).is_some()).map(|source| {
-            let (uid, found) = (source.uid.clone(), self.discover(source, pause, timeout));
+            let (uid, found) = (source.uid.clone(), self.discover(source, Vec::new(), pause, timeout));
             async move { (uid, found.await) }
         });
         let asked: Vec<_> = asked.collect();
@@ -177,7 +186,7 @@ impl Discovery {
                     let parallelism = vertex.map_or(1, |vertex| vertex.parallelism);
                     self.splits.entry(uid).or_default().add_open(found, parallelism);
                 }
-                Err(NotDiscovered { reason, may_heal }) => {
+                Err(NotDiscovered { reason, may_heal, .. }) => {
                     tracing::warn!(source = %uid, "cannot discover new splits: {reason}");
                     if may_heal {
                         awaited = Some(format!("needs the splits of source '{uid}': {reason}"));
@@ -199,6 +208,7 @@ impl Discovery {
     ) {
         // It may be left from an earlier attempt. A file was read twice because two discoveries ran.
         self.awaits_checkpoint = false;
+        self.finished.clear();
         for source in job.operators(PlannedRole::Source) {
             if !is_adopted {
                 self.discover_later(&job.plan, source, token, background);
@@ -232,19 +242,35 @@ impl Discovery {
         let Some(interval) = self.interval(source) else { return };
         let uid = source.uid.clone();
         let pause = discovery_pause(plan, &uid, interval).max(Duration::from_millis(1));
-        let found = self.discover(source, pause, self.listing.timeout);
+        let finished = self.finished.get(&uid).cloned().unwrap_or_default();
+        let found = self.discover(source, finished, pause, self.listing.timeout);
         background.run(async move { BackgroundResult::SplitsFound(token, uid, found.await) });
     }
 
-    /// Asks a source, after `pause`, for splits other than those that are known now.
+    /// Asks a source, after `pause`, for missed input of the `finished` splits, and for splits other than
+    /// those that are known now.
     fn discover(
         &self,
         source: &PlannedOperator,
+        finished: Vec<Split>,
         pause: Duration,
         timeout: Duration,
     ) -> impl Future<Output = Discovered> + use<> {
-        let configured = self.listing.registry.configured_source(&source.kind, &source.settings);
+        let configure = || self.listing.registry.configured_source(&source.kind, &source.settings);
+        let checker = (!finished.is_empty()).then(configure);
+        let configured = configure();
         let known = self.splits.get(&source.uid).map(|splits| splits.descriptions()).unwrap_or_default();
+        let asked = async move {
+            if let Some(checker) = checker {
+                let checker = checker?;
+                if let Some(missed) = checker.missed_input(finished).await? {
+                    let reason = report(&missed);
+                    return Err(NotDiscovered { reason, may_heal: false, fatal_code: Some(missed.code) });
+                }
+            }
+            let configured = configured?;
+            configured.discover(known).await.map_err(NotDiscovered::from)
+        };
         let clock = self.listing.clock.clone();
         async move {
             if !pause.is_zero() {
@@ -252,10 +278,10 @@ impl Discovery {
             }
             tokio::select! {
                 biased;
-                found = configured?.discover(known) => Ok(found?),
+                found = asked => found,
                 () = clock.sleep(timeout) => {
                     let reason = format!("it took longer than {}", seconds(timeout));
-                    Err(NotDiscovered { reason, may_heal: true })
+                    Err(NotDiscovered { reason, may_heal: true, fatal_code: None })
                 }
             }
         }
@@ -329,6 +355,13 @@ impl Discovery {
         }
         if self.awaits_checkpoint {
             self.begin(job, manifest.attempt, false, background);
+        }
+        for source in job.operators(PlannedRole::Source) {
+            if self.interval(source).is_some() {
+                let mut finished = splits_in(manifest, &source.uid);
+                finished.retain(|split| split.is_finished);
+                self.finished.insert(source.uid.clone(), owned(finished));
+            }
         }
     }
 }

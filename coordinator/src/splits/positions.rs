@@ -81,7 +81,7 @@ fn sources(plan: &JobPlan) -> Vec<&PlannedOperator> {
     plan.operators_in(PlannedRole::Source).filter(|source| !is_paused(source)).collect()
 }
 
-fn owned(states: Vec<&SplitState>) -> Vec<Split> {
+pub(crate) fn owned(states: Vec<&SplitState>) -> Vec<Split> {
     let split = |SplitState { index, description, position, .. }| Split { index, description, position };
     states.into_iter().cloned().map(split).collect()
 }

@@ -14,7 +14,7 @@ use weir_proto::v1;
 use super::Master;
 use crate::job::attempt::{Placement, addresses};
 use crate::job::background::{BackgroundResult, Continuation};
-use crate::job::discovery::Discovered;
+use crate::job::discovery::{Discovered, NotDiscovered};
 use crate::job::failure;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::state::TaskState;
@@ -286,6 +286,11 @@ impl Master {
     /// A source has looked for new splits while the tasks run.
     pub(super) fn splits_found(&mut self, token: FencingToken, source: &OperatorUid, found: Discovered) {
         if token != self.attempt.token() || self.lifecycle.stage() != Stage::Running {
+            return;
+        }
+        if let Err(NotDiscovered { reason, fatal_code: Some(code), .. }) = &found {
+            let failure = self.failure(code, ErrorDomain::User, reason.clone());
+            self.happened(Event::Broken(v1::Failure { operator: source.0.clone(), ..failure }));
             return;
         }
         if let Some(text) = self.discovery.new_failure(source, &found) {

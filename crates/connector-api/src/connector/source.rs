@@ -7,12 +7,12 @@ use async_trait::async_trait;
 use weir_core::{Settings, Value};
 
 use super::{SettingsMap, checked};
-use crate::Result;
 use crate::places::Places;
 use crate::promotion::{Effect, OnMirror, Outlook};
 use crate::rehearsal::{Reading, RehearsalInput, RehearsalRequest};
 use crate::replay::Replay;
 use crate::source::{ReaderContext, SourceReader, Split};
+use crate::{OperatorError, Result};
 
 /// A kind of source. It holds what comes from the process, like credentials.
 pub trait SourceFactory: Send + Sync {
@@ -137,6 +137,14 @@ pub trait Source: Send + 'static {
     /// tasks by some seconds.
     async fn discover(self: Box<Self>, _known: Vec<Value>) -> Result<Vec<Value>> {
         Ok(Vec::new())
+    }
+
+    /// Looks for input that was added to the `finished` splits of the last checkpoint, and that no reader
+    /// will get. The job fails with the answer. The coordinator asks before each discovery of a running job.
+    ///
+    /// **Errors**: are logged, and the next interval tries again.
+    async fn missed_input(self: Box<Self>, _finished: Vec<Split>) -> Result<Option<OperatorError>> {
+        Ok(None)
     }
 
     /// Checks that the source can go on with the unfinished splits of a checkpoint. A job whose source

@@ -157,7 +157,10 @@ fn listed(settings: &SourceSettings) -> Result<BTreeSet<PathBuf>> {
 }
 
 /// The `wanted` ones of the objects that the paths name, in the order of files.
-fn listed_objects(settings: &SourceSettings, wanted: impl Fn(&Path) -> bool) -> Result<Vec<FileToRead>> {
+pub(crate) fn listed_objects(
+    settings: &SourceSettings,
+    wanted: impl Fn(&Path) -> bool,
+) -> Result<Vec<FileToRead>> {
     let mut objects = BTreeMap::new();
     for path in settings.paths.iter().filter(|path| is_bucket(path)) {
         let store = settings.storage.objects_to_list(path)?;

@@ -7,7 +7,7 @@
 //! `input.rs` opens a file on disk or in a bucket, and `objects.rs` lists and reads the latter.
 //! `compression.rs` and `encoding.rs` turn its bytes into text in UTF-8.
 //! `infer.rs` finds the columns of files that no table declares, and `lake.rs` the tables that they are of.
-//! `unread.rs` warns of input that a restored source leaves out. `rebuild.rs` and `round.rs` decide what the
+//! `unread.rs` finds the input that a source would leave out. `rebuild.rs` and `round.rs` decide what the
 //! rounds of a rebuild read.
 //!
 //! Writing: `part.rs` writes one part, and `writer.rs` puts the rows of a subtask into parts. `names.rs` has

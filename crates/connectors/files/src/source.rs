@@ -103,6 +103,14 @@ impl Source for SourceSettings {
         listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
     }
 
+    async fn missed_input(self: Box<Self>, finished: Vec<Split>) -> Result<Option<OperatorError>> {
+        if self.round.is_some() {
+            return Ok(None);
+        }
+        let listing = weir_blocking::spawn(move || crate::unread::missed_input(&self, &finished));
+        listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
+    }
+
     fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
         descriptions.iter().try_for_each(|piece| check_split(&self.paths, &FilePiece::of_value(piece)?.path))
     }

@@ -242,6 +242,40 @@ fn d5_watched_directory_gives_new_files_as_new_splits() {
     });
 }
 
+#[test]
+fn watched_file_that_grows_after_its_end_fails_the_job_until_its_rest_has_a_new_name() {
+    let (first, rest) = (lines(0..4), lines(4..10));
+    let directory = directory(&[("a.json", first.as_bytes())]);
+    let grown = directory.path().join("a.json");
+    let bounded = settings(directory.path(), &more(&[JSON]));
+    let watching = settings(directory.path(), &more(&[JSON, ("watch", "1 s")]));
+    runtime().block_on(async {
+        let mut finished = splits(&bounded, 1).await.expect("lists");
+        let mut reader = FileSource.reader(context(&bounded, finished.clone(), 100)).await.expect("opens");
+        while !matches!(reader.next().await.expect("reads"), SourceEvent::EndOfInput) {}
+        finished[0].position = reader.positions().expect("has one").remove(0).position;
+        let missed = || FileSource.configured(&watching).missed_input(finished.clone());
+        assert!(missed().await.expect("looks").is_none());
+
+        std::fs::write(&grown, format!("{first}{rest}")).expect("writes");
+        let error = missed().await.expect("looks").expect("it has grown");
+        assert_eq!(error.code, "file-changed");
+        assert!(error.message.contains("a.json"), "{error}");
+        assert!(error.message.contains(&format!("at {} bytes", first.len())), "{error}");
+
+        std::fs::remove_file(&grown).expect("removes");
+        std::fs::write(directory.path().join("b.json"), &rest).expect("writes");
+        assert!(missed().await.expect("looks").is_none());
+        let known = vec![finished[0].description.clone()];
+        let description = FileSource.configured(&watching).discover(known).await.expect("lists").remove(0);
+        let new = vec![Split { index: SplitIndex(1), description, position: None }];
+        let mut reader = FileSource.reader(context(&watching, new, 100)).await.expect("opens");
+        let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("no rows") };
+        let numbers = batch.records.column(0).as_primitive::<arrow_array::types::Int64Type>();
+        assert_eq!(numbers.values().to_vec(), Vec::from_iter(4..10i64));
+    });
+}
+
 /// The environment of a process is a file, and has the secrets of whoever runs it.
 #[cfg(target_os = "linux")]
 #[test]

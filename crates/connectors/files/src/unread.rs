@@ -1,34 +1,88 @@
-//! Finds the input that a source leaves out when it starts from a checkpoint: it opens no finished file
-//! again, and without `watch` it looks for no new one. Blocks its thread.
+//! Finds the input that a source leaves out: it opens no finished file again, and after a restore without
+//! `watch` it looks for no new one. Blocks its thread.
 
 use std::collections::BTreeMap;
 
-use weir_connector_api::{Result, Split};
+use weir_connector_api::{OperatorError, Result, Split};
+use weir_s3::address::is_bucket;
 
-use crate::enumerate::{FilePiece, NOT_FOUND, discover, files};
-use crate::position::FilePosition;
+use crate::compression::Compression;
+use crate::confine::check_split;
+use crate::enumerate::{FilePiece, NOT_FOUND, discover, files, listed_objects};
+use crate::position::{FilePosition, file_changed};
 use crate::settings::{Format, SourceSettings};
+
+/// A file whose size has changed since it was read to its end.
+struct ChangedFile {
+    path: String,
+    read_bytes: u64,
+    size_bytes: u64,
+}
+
+/// The changed files of `finished` splits. `size_of` gives nothing for a file that is gone.
+fn changed_files(
+    settings: &SourceSettings,
+    finished: &[Split],
+    size_of: impl Fn(&str) -> Option<u64>,
+) -> Result<Vec<ChangedFile>> {
+    let mut changed = Vec::new();
+    for split in finished.iter().filter(|split| split.position.is_some()) {
+        let piece = FilePiece::of_value(&split.description)?;
+        let read = FilePosition::of_split(split)?.resume_point;
+        let is_parquet = settings.format == Format::Parquet;
+        // Parquet without rows notes no size, and neither may a later split without records.
+        let has_size = read.size_bytes > 0 || !is_parquet && piece.start == 0;
+        if !has_size || piece.end.is_some() {
+            continue;
+        }
+        let Some(size_bytes) = size_of(&piece.path) else { continue };
+        // Text may have grown while it was read. Only in a plain file does the offset tell by how much.
+        let is_plain = !is_parquet
+            && read.encoding.is_none()
+            && settings.compression_of(piece.path.as_ref()) == Compression::None;
+        let read_bytes = read.size_bytes.max(read.offset.filter(|_| is_plain).unwrap_or_default());
+        if size_bytes != read_bytes && size_bytes != read.size_bytes {
+            changed.push(ChangedFile { path: piece.path, read_bytes, size_bytes });
+        }
+    }
+    Ok(changed)
+}
+
+/// The failure of a source with `watch` if a finished file has changed. To read on would be wrong for a file
+/// that was replaced, or whose last record was read in part.
+///
+/// **Errors**: `file-read`.
+pub fn missed_input(settings: &SourceSettings, finished: &[Split]) -> Result<Option<OperatorError>> {
+    let objects = listed_objects(settings, |_| true)?;
+    let objects = BTreeMap::from_iter(objects.into_iter().map(|object| (object.path, object.size_bytes)));
+    let size_of = |path: &str| match is_bucket(path) {
+        true => objects.get(path).copied(),
+        false => std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file).map(|file| file.len()),
+    };
+    let changed = changed_files(settings, finished, size_of)?;
+    let watched = changed.into_iter().find(|file| check_split(&settings.paths, &file.path).is_ok());
+    Ok(watched.map(|ChangedFile { path, read_bytes, size_bytes }| {
+        let how = format!(
+            "it was read to its end at {read_bytes} bytes, and has {size_bytes}. Move it away, put its \
+             unread rows into a file with a new name, and start the job from its last checkpoint. Write \
+             files under a name that begins with a dot, and rename them when they are complete"
+        );
+        file_changed(&path, &how)
+    }))
+}
 
 /// One sentence for the files that have changed, and one for those that are new.
 ///
 /// **Errors**: `file-read`.
 pub fn warnings(settings: &SourceSettings, finished: &[Split], unfinished: &[Split]) -> Result<Vec<String>> {
-    let (mut changed, mut new) = (Vec::new(), Vec::new());
+    let mut new = Vec::new();
     let sizes: BTreeMap<String, u64> = match files(settings) {
         // Files that were read may be removed.
         Err(error) if error.code == NOT_FOUND => return Ok(Vec::new()),
         listed => listed?.into_iter().map(|file| (file.path, file.size_bytes)).collect(),
     };
-    for split in finished.iter().filter(|split| split.position.is_some()) {
-        let (piece, read) =
-            (FilePiece::of_value(&split.description)?, FilePosition::of_split(split)?.resume_point);
-        // Parquet without rows notes no size. Text may have grown while it was read.
-        let has_size = settings.format != Format::Parquet || read.size_bytes > 0;
-        let is_other = |size: &u64| *size != read.size_bytes && Some(*size) != read.offset;
-        if has_size && piece.end.is_none() && sizes.get(&piece.path).is_some_and(is_other) {
-            changed.push(piece.path);
-        }
-    }
+    let changed = changed_files(settings, finished, |path| sizes.get(path).copied())?;
+    let changed = Vec::from_iter(changed.into_iter().map(|file| file.path));
     if settings.watch.is_none() {
         let known: Vec<_> =
             finished.iter().chain(unfinished).map(|split| split.description.clone()).collect();
