@@ -127,7 +127,8 @@ impl Sniffer {
                 layout.sample = text;
             }
             _ => {
-                layout.has_spread_values = values::has_spread_values(&text, &self.schema);
+                layout.has_spread_values = values::has_spread_values(&text, &self.schema)
+                    || front.len() == FRONT_BYTES && values::begins_long_object(&text, &self.schema);
                 layout.is_array = layout.has_spread_values && values::is_array(&text);
                 let first_line = text.trim_ascii().split(|byte| *byte == b'\n').next().unwrap_or_default();
                 layout.has_array_line = serde_json::from_slice::<Vec<serde_json::Value>>(first_line).is_ok();

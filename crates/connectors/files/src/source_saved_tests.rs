@@ -256,6 +256,14 @@ fn json_records_may_be_in_an_array_or_spread_over_lines() {
 }
 
 #[test]
+fn spread_object_may_be_longer_than_the_front_of_its_file() {
+    let items = "  {\"truck_id\": 1},\n".repeat(crate::layout::FRONT_BYTES / 8);
+    let object = |first: &str| format!("{{\n\"{first}\": 7,\n\"items\": [\n{items}  {{}}]\n}}\n");
+    assert_eq!(outcome("a.json", &object("truck_id"), &[]), ["7,,,"]);
+    assert_ne!(outcome("a.json", &object("other"), &[]), [",,,"], "a wrapper is no row of nulls");
+}
+
+#[test]
 fn damaged_json_record_takes_no_others_with_it() {
     let text = r#"[{"truck_id":1,"driver":"]}\"{","more":[{},{"a":[]}]}, 7,
         {"truck_id":2,

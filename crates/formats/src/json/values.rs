@@ -30,6 +30,37 @@ pub fn has_spread_values(front: &[u8], schema: &Schema) -> bool {
     }
 }
 
+/// Whether `front` is the beginning of a longer object that is spread over lines, and has a column among the
+/// names so far.
+pub fn begins_long_object(front: &[u8], schema: &Schema) -> bool {
+    let front = front.trim_ascii();
+    let is_cut = || serde_json::from_slice::<Object>(front).is_err_and(|error| error.is_eof());
+    if !front.starts_with(b"{") || !front.contains(&b'\n') || !is_cut() {
+        return false;
+    }
+    let (mut depth, mut at) = (0, 0);
+    while let Some(byte) = front.get(at) {
+        match byte {
+            b'{' => depth += 1,
+            b'}' => depth -= 1,
+            b'"' => {
+                let Some(end) = text_end(front, at + 1) else { return false };
+                if depth == 1
+                    && front[end + 1..].trim_ascii_start().starts_with(b":")
+                    && let Ok(name) = serde_json::from_slice::<String>(&front[at..=end])
+                    && schema.field_with_name(&name).is_ok()
+                {
+                    return true;
+                }
+                at = end;
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    false
+}
+
 /// Whether the records of such a file are the items of an array.
 pub fn is_array(front: &[u8]) -> bool {
     front.trim_ascii_start().starts_with(b"[")
