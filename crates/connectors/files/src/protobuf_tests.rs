@@ -55,6 +55,18 @@ fn restored_readers_give_each_message_once_and_a_cut_off_one_is_bad() {
 }
 
 #[test]
+fn bare_message_is_told_that_it_needs_its_length() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (path, bare) = (directory.path().join("row.binpb"), written(1).split_off(1));
+    std::fs::write(&path, &bare).expect("writes");
+    let map = settings(&path, &protobuf());
+    let read = read_all(&map, 1).expect("reads");
+    assert!(read.bad[0].message.contains("put its length before it"), "{}", read.bad[0].message);
+    std::fs::write(&path, [vec![bare.len() as u8], bare].concat()).expect("writes");
+    assert_eq!(read_all(&map, 1).expect("reads").numbers(), [1]);
+}
+
+#[test]
 fn length_beyond_the_limit_stops_the_job() {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("rows.binpb"), vec![0xf7; 20_000]).expect("writes");

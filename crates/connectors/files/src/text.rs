@@ -22,6 +22,11 @@ use crate::signature;
 
 /// Code of lines that are too long.
 const CODE_TOO_LONG: &str = "bad-record-too-long";
+/// Code of Protobuf messages that cannot be decoded.
+const CODE_PROTOBUF: &str = "bad-record-protobuf";
+/// The likely reason if that is the first one of a file.
+const NEEDS_LENGTH: &str =
+    "if the file is one bare message, put its length before it as a varint, as writeDelimitedTo does";
 
 /// The offset of the record at `start` in a block, if it follows another on its line, which it may equal.
 fn place_within_line(block: &TextBlock, start: usize, framing: Framing) -> Option<usize> {
@@ -485,6 +490,7 @@ impl TextSplit {
         };
         let reason = match place_within_line(&self.block, text.position.at, self.framing) {
             Some(place) => &reason_with_place(message, place),
+            None if offset == 0 && text.code == CODE_PROTOBUF => &format!("{message}: {NEEDS_LENGTH}"),
             None => message,
         };
         self.bad_at(text.code, reason, (text.position.lines, offset), original)
