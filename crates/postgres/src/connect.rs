@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio_postgres::{Client, Config, config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::TlsConnector;
-use weir_connector_api::Result;
+use weir_connector_api::{OperatorError, Result};
 
 use crate::failure::is_passing_io;
 use crate::{Server, SslMode, failure, refused, tls, unreachable};
@@ -69,7 +69,7 @@ impl Server {
                         });
                         return Ok(Connection { client, _in_use: tx });
                     }
-                    Err(failed) => error = failure(format!("connect to {self} as '{}'", self.user), failed),
+                    Err(failed) => error = self.connect_failure(failed).await,
                 }
                 if error.code == crate::REFUSED {
                     break;
@@ -80,13 +80,26 @@ impl Server {
         .await
     }
 
+    /// The client's errors do not tell a failure of TLS from others, so a bare socket finds that out.
+    async fn connect_failure(&self, failed: tokio_postgres::Error) -> OperatorError {
+        let may_be_tls = self.ssl_mode != SslMode::Disable && failed.as_db_error().is_none();
+        let error = failure(format!("connect to {self} as '{}'", self.user), failed);
+        if !may_be_tls || error.code != crate::REFUSED {
+            return error;
+        }
+        self.open_socket().await.err().filter(|of_tls| of_tls.code == crate::REFUSED).unwrap_or(error)
+    }
+
     /// Opens a socket and negotiates TLS. The caller sends the startup message.
     ///
     /// **Errors**: as [`Server::connect`].
     pub async fn open_socket(&self) -> Result<Box<dyn Socket>> {
         let failed = |error: io::Error| {
-            let message = format!("cannot connect to {self}");
-            (if is_passing_io(&error) { unreachable(message) } else { refused(message) }).because(error)
+            if is_passing_io(&error) {
+                unreachable(format!("cannot connect to {self}")).because(error)
+            } else {
+                self.unverified(error)
+            }
         };
         self.in_time(async {
             let mut socket = TcpStream::connect(&self.addresses().await?[..]).await.map_err(failed)?;
@@ -100,7 +113,7 @@ impl Server {
             match socket.read_u8().await.map_err(failed)? {
                 b'S' => {}
                 b'N' if self.ssl_mode == SslMode::Prefer => return Ok(Box::new(socket) as _),
-                b'N' => return Err(refused(format!("{self} offers no TLS: set 'ssl = on' there"))),
+                b'N' => return Err(self.lacks_tls()),
                 _ => return Err(unreachable(format!("{self} did not answer the request for TLS"))),
             }
             let name = ServerName::try_from(self.bare_host().to_owned())

@@ -18,4 +18,4 @@ pub use connect::{Connection, Socket};
 pub use failure::{REFUSED, UNREACHABLE, failure, of_state, refused, refused_login, unreachable};
 pub use local_times::{FIRST_TIMESTAMP, LAST_TIMESTAMP, LocalTimes, Shift};
 pub use padding::Padding;
-pub use server::{Server, SslMode, is_reference};
+pub use server::{Server, SslMode, TlsNames, is_reference};

@@ -1,11 +1,11 @@
 //! The settings by which a database server is reached, and the guards on its host and its secrets.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use weir_connector_api::Result;
 use weir_connector_api::places::{DataSet, Destination, Endpoint, Places};
+use weir_connector_api::{OperatorError, Result};
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_connector_kit::guard::private;
 use weir_connector_kit::secret;
@@ -21,13 +21,13 @@ pub enum SslMode {
     /// No TLS.
     Disable,
     /// TLS if the server offers it. The certificate is checked only against a given root certificate.
-    #[default]
     Prefer,
     /// TLS. The certificate is checked only against a given root certificate.
     Require,
     /// TLS, with a certificate that the authority has signed.
     VerifyCa,
     /// TLS, with a certificate that the authority has signed for this host.
+    #[default]
     VerifyFull,
 }
 
@@ -39,6 +39,32 @@ impl SslMode {
     pub fn parse(name: &str) -> Option<SslMode> {
         let all = [Self::Disable, Self::Prefer, Self::Require, Self::VerifyCa, Self::VerifyFull];
         Self::NAMES.iter().position(|known| known.eq_ignore_ascii_case(name)).map(|index| all[index])
+    }
+
+    /// The mode if none is given. Only the host's spelling counts: whoever can forge the server can also
+    /// forge what its name resolves to.
+    pub fn default_for(host: &str) -> SslMode {
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        let is_loopback = host.eq_ignore_ascii_case("localhost")
+            || address.is_ok_and(|address| address.to_canonical().is_loopback());
+        if is_loopback { SslMode::Prefer } else { SslMode::VerifyFull }
+    }
+}
+
+/// What a connector calls its settings for TLS, so that an error can name them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TlsNames {
+    /// The setting for the authority.
+    pub certificate: &'static str,
+    /// That setting in SQL.
+    pub sql_certificate: &'static str,
+    /// The setting `ssl_mode` in SQL.
+    pub sql_mode: &'static str,
+}
+
+impl Default for TlsNames {
+    fn default() -> Self {
+        TlsNames { certificate: "certificate", sql_certificate: "certificate", sql_mode: "ssl-mode" }
     }
 }
 
@@ -59,6 +85,8 @@ pub struct Server {
     pub ssl_mode: SslMode,
     /// A PEM file with the server's authority; by default those of the system.
     pub root_certificate: Option<String>,
+    /// The names of the settings for TLS.
+    pub tls_names: TlsNames,
     /// The longest wait for a connection, with its login.
     pub connect_timeout: Duration,
 }
@@ -69,23 +97,25 @@ pub fn is_reference(text: &str) -> bool {
 }
 
 impl Server {
-    /// Reads the settings of a CDC source, and records their problems. `certificate` is the name of its
-    /// setting for the authority.
-    pub fn of_source(kind: &Kind, settings: &Settings<'_>, certificate: &str) -> Server {
+    /// Reads the settings of a CDC source, and records their problems.
+    pub fn of_source(kind: &Kind, settings: &Settings<'_>, tls_names: TlsNames) -> Server {
         let own = kind.on(settings);
         let password: Option<String> = own.get("password");
         if password.as_deref().is_some_and(|password| !is_reference(password)) {
             let reason = "would be stored with the job: write a reference, ${env:NAME} or ${file:PATH}";
             settings.problem("password", reason);
         }
+        let host: String = own.value("hostname");
+        let ssl_mode = own.get::<&str>("ssl_mode").and_then(SslMode::parse);
         Server {
-            host: own.value("hostname"),
+            ssl_mode: ssl_mode.unwrap_or(SslMode::default_for(&host)),
+            host,
             port: own.value::<u32>("port") as u16,
             database: own.value("database_name"),
             user: own.value("username"),
             password,
-            ssl_mode: SslMode::parse(own.value("ssl_mode")).unwrap_or_default(),
-            root_certificate: own.get(certificate),
+            root_certificate: own.get(tls_names.certificate),
+            tls_names,
             connect_timeout: own.value("connect_timeout"),
         }
     }
@@ -125,6 +155,25 @@ impl Server {
         self.root_certificate.as_deref().map(read).transpose()
     }
 
+    /// The error for a server without TLS.
+    pub fn lacks_tls(&self) -> OperatorError {
+        refused(format!(
+            "{self} offers no TLS: turn it on there, or set '{}' ('ssl_mode' in a job file) to 'disable', \
+             which sends everything in the clear",
+            self.tls_names.sql_mode
+        ))
+    }
+
+    /// The error for a server that has not proved who it is.
+    pub fn unverified(&self, reason: impl fmt::Display) -> OperatorError {
+        let TlsNames { certificate, sql_certificate, sql_mode } = self.tls_names;
+        refused(format!(
+            "cannot verify {self} ({reason}): use a host name that its certificate has, and name a PEM file \
+             with its authority in '{sql_certificate}' ('{certificate}' in a job file); or set '{sql_mode}' \
+             ('ssl_mode') to 'require' and name no file, which encrypts but accepts any server"
+        ))
+    }
+
     /// A table of this server as a data set. `setting` names the server.
     pub fn places(&self, setting: &str, (scheme, name): (&str, String)) -> Places {
         // In brackets, a port or a path within the host is not taken for one.
@@ -155,5 +204,20 @@ impl Server {
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}/{}", self.host, self.port, self.database)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_host_but_loopback_is_verified_by_default() {
+        for host in ["localhost", "LOCALHOST", "127.0.0.1", "127.8.0.2", "::1", "[::1]", "[::ffff:7f00:1]"] {
+            assert_eq!(SslMode::default_for(host), SslMode::Prefer, "{host}");
+        }
+        for host in ["db", "localhost.invalid", "127.0.0.1.invalid", "192.0.2.1", "[2001:db8::1]", ""] {
+            assert_eq!(SslMode::default_for(host), SslMode::VerifyFull, "{host}");
+        }
     }
 }

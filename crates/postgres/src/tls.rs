@@ -11,7 +11,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use weir_connector_api::{OperatorError, Result};
 
-use crate::{Server, SslMode, refused};
+use crate::{Server, SslMode};
 
 /// Reads the root certificate as it is now.
 pub(crate) fn config(server: &Server) -> Result<ClientConfig> {
@@ -37,9 +37,7 @@ fn roots(server: &Server) -> Result<Option<RootCertStore>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
     if roots.is_empty() {
-        return Err(refused(format!(
-            "no authority is known for {server}: name a PEM file with its certificate"
-        )));
+        return Err(server.unverified("no authority is known"));
     }
     Ok(Some(roots))
 }

@@ -76,12 +76,12 @@ impl Address {
             settings.problem("timeout", "expected a duration from 1 s to 4 min");
         }
         let mut times = LocalTimes::read(settings);
-        let (Url { dialect, server, schema, zone, zero_dates }, table) = (url?, table?);
+        let (Url { dialect, server, ssl_mode: url_mode, schema, zone, zero_dates }, table) = (url?, table?);
         times.zone = zone.as_deref().and_then(TimeZone::parse).unwrap_or(times.zone);
         let server = Server {
             user: user.unwrap_or(server.user),
             password,
-            ssl_mode: ssl_mode.unwrap_or(server.ssl_mode),
+            ssl_mode: ssl_mode.or(url_mode).unwrap_or(SslMode::default_for(&server.host)),
             root_certificate: certificate.or(server.root_certificate),
             connect_timeout: timeout,
             ..server
@@ -123,8 +123,10 @@ impl Address {
 /// What a URL says.
 pub struct Url {
     dialect: &'static dyn Dialect,
-    /// The server, without a password.
+    /// The server, without its password and its mode of TLS.
     pub server: Server,
+    /// The mode of TLS, if the parameters choose one.
+    pub ssl_mode: Option<SslMode>,
     schema: Option<String>,
     /// The name of a known zone.
     pub zone: Option<String>,
@@ -156,7 +158,8 @@ impl Url {
             user: decoded(url.username()),
             ..Server::default()
         };
-        let mut read = Url { dialect, server, schema: None, zone: None, zero_dates: ZeroDates::Null };
+        let mut read =
+            Url { dialect, server, ssl_mode: None, schema: None, zone: None, zero_dates: ZeroDates::Null };
         // `sslmode` comes last: in both drivers it wins over the older parameters.
         let mut parameters: Vec<_> = url.query_pairs().collect();
         parameters.sort_by_key(|(name, _)| name.eq_ignore_ascii_case("sslmode"));
@@ -169,21 +172,24 @@ impl Url {
     }
 
     fn take(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let mode = &mut self.server.ssl_mode;
+        let mode = &mut self.ssl_mode;
         match (name.to_ascii_lowercase().as_str(), value.to_ascii_lowercase().as_str()) {
             ("user", _) => self.server.user = value.to_owned(),
             ("currentschema", _) if !value.contains(',') => self.schema = Some(value.to_owned()),
             ("sslrootcert", _) => self.server.root_certificate = Some(value.to_owned()),
-            ("ssl", "" | "true") | ("sslmode", "verify_identity") => *mode = SslMode::VerifyFull,
-            ("ssl" | "usessl", "false") | ("sslmode", "disabled") => *mode = SslMode::Disable,
-            ("usessl" | "requiressl", "true") if *mode == SslMode::Prefer => *mode = SslMode::Require,
-            ("usessl" | "requiressl", "true") | ("requiressl" | "verifyservercertificate", "false") => {}
-            ("verifyservercertificate", "true") | ("sslmode", "verify_ca") => *mode = SslMode::VerifyCa,
-            ("sslmode", "allow" | "preferred") => *mode = SslMode::Prefer,
-            ("sslmode", "required") => *mode = SslMode::Require,
+            ("ssl", "" | "true") | ("sslmode", "verify_identity") => *mode = Some(SslMode::VerifyFull),
+            ("ssl" | "usessl", "false") | ("sslmode", "disabled") => *mode = Some(SslMode::Disable),
+            ("usessl" | "requiressl", "true") if matches!(*mode, None | Some(SslMode::Prefer)) => {
+                *mode = Some(SslMode::Require)
+            }
+            ("usessl" | "requiressl", "true") => {}
+            ("requiressl" | "verifyservercertificate", "false") => *mode = mode.or(Some(SslMode::Prefer)),
+            ("verifyservercertificate", "true") | ("sslmode", "verify_ca") => *mode = Some(SslMode::VerifyCa),
+            ("sslmode", "allow" | "preferred") => *mode = Some(SslMode::Prefer),
+            ("sslmode", "required") => *mode = Some(SslMode::Require),
             ("sslmode", other) => {
                 let wrong = || format!("'{name}' must be one of {}", SslMode::NAMES.join(", "));
-                *mode = SslMode::parse(other).ok_or_else(wrong)?;
+                *mode = Some(SslMode::parse(other).ok_or_else(wrong)?);
             }
             ("servertimezone" | "connectiontimezone", "utc" | "gmt") => self.zone = Some("UTC".to_owned()),
             ("servertimezone" | "connectiontimezone", "local") => {}

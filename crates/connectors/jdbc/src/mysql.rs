@@ -182,7 +182,16 @@ pub async fn open(server: &Server, options: OptsBuilder) -> Result<Conn> {
             }
             other => other,
         };
-        connection.map_err(|error| failure(&format!("connect to {server} as '{}'", server.user), error))
+        connection.map_err(|error| match error {
+            Error::Driver(DriverError::NoClientSslFlagFromServer) => server.lacks_tls(),
+            // That is how a certificate is refused.
+            Error::Io(IoError::Io(cause))
+                if cause.kind() == std::io::ErrorKind::InvalidData && server.ssl_mode != SslMode::Disable =>
+            {
+                server.unverified(cause)
+            }
+            error => failure(&format!("connect to {server} as '{}'", server.user), error),
+        })
     };
     server.in_time(connecting).await
 }
@@ -375,7 +384,6 @@ pub fn failure(doing: &str, error: Error) -> OperatorError {
                 _ => refused(message),
             }
         }
-        // That is how a certificate is refused.
         Error::Io(IoError::Io(cause)) if cause.kind() == std::io::ErrorKind::InvalidData => {
             refused(format!("{message}: {cause}"))
         }

@@ -20,7 +20,7 @@ pub(crate) const CONNECTION: &[Setting] = &[
     setting("table", Text, "`name` or `schema.name`.").sql("table-name").required(),
     setting("user", Text, "The user.").sql("username"),
     setting("password", Text, "A reference, such as `${env:DB_PASSWORD}`.").in_sql().secret(),
-    setting("ssl_mode", Choice(SslMode::NAMES), "The use of TLS; by default as in `url`, or else `prefer`.")
+    setting("ssl_mode", Choice(SslMode::NAMES), "TLS: as in `url`, else `verify-full` (loopback: `prefer`).")
         .in_sql(),
     setting("certificate", Text, "For TLS: a PEM file with the server's authority.").in_sql(),
     setting("timeout", Duration, "The longest wait for a connection, a lock or a silent publisher.")

@@ -156,6 +156,13 @@ fn parameters_for_tls_check_as_much_as_in_their_driver() {
         ("jdbc:mariadb://db/x?useSsl=true", SslMode::VerifyFull),
         ("jdbc:mariadb://db/x?sslMode=verify-ca&useSsl=true", SslMode::VerifyCa),
         ("jdbc:postgresql://db/x?ssl=true", SslMode::VerifyFull),
+        ("jdbc:postgresql://db/x", SslMode::VerifyFull),
+        ("jdbc:mysql://db/x", SslMode::VerifyFull),
+        ("jdbc:mysql://[::1]/x", SslMode::Prefer),
+        ("jdbc:postgresql://db/x?sslmode=prefer", SslMode::Prefer),
+        ("jdbc:mysql://db/x?useSSL=false&verifyServerCertificate=false", SslMode::Disable),
+        ("jdbc:mysql://db/x?verifyServerCertificate=false", SslMode::Prefer),
+        ("jdbc:mysql://db/x?verifyServerCertificate=false&useSSL=true", SslMode::Require),
     ] {
         let settings = [("url", url), ("table", "t"), ("user", "u")];
         let settings = settings.map(|(name, text)| (name.to_owned(), text.into())).into();
@@ -185,6 +192,8 @@ async fn certificates_and_logins_are_checked() {
             let expected = (!connects).then_some("database-refused");
             let error = Link::open(&address).await.err();
             assert_eq!(error.as_ref().map(|error| error.code), expected, "{url}: {error:?}");
+            let names_remedies = |text: String| text.contains("'certificate'") && text.contains("'require'");
+            assert!(error.iter().all(|error| names_remedies(error.to_string())), "{url}: {error:?}");
             if database.pick(true, false) {
                 assert_eq!(
                     address.server.open_socket().await.err().map(|error| error.code),
@@ -198,6 +207,16 @@ async fn certificates_and_logins_are_checked() {
         let error = error_of(Link::open(&stranger).await, "database-refused");
         assert!(!format!("{error:?}").contains(PostgresServer::PASSWORD));
         assert_eq!(error.retry, RetryHint::RestartFromCheckpoint, "the password may be in rotation");
+    }
+}
+
+#[tokio::test]
+async fn server_without_tls_is_refused_until_the_mode_allows_it() {
+    for database in [Database::Postgres(PostgresServer::start()), Database::MariaDb(MariaDbServer::start())] {
+        let address = |mode| checked(&database.settings("t", &[("ssl_mode", mode)]), Address::read).unwrap();
+        let error = error_of(Link::open(&address("require")).await, "database-refused").to_string();
+        assert!(error.contains("offers no TLS") && error.contains("'disable'"), "{error}");
+        assert!(Link::open(&address("disable")).await.is_ok());
     }
 }
 

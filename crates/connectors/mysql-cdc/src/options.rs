@@ -28,7 +28,8 @@ const CONNECTION: &[Setting] = &[
     setting("port", Integer(1, 65_535), "Its port.").in_sql().or("3306"),
     setting("username", Text, "A user that may replicate, and read the table.").in_sql().required(),
     setting("password", Text, "The password, or a reference such as `${env:DB_PASSWORD}`.").in_sql().secret(),
-    setting("ssl_mode", Choice(SslMode::NAMES), "The use of TLS, as in `jdbc`.").in_sql().or("prefer"),
+    setting("ssl_mode", Choice(SslMode::NAMES), "TLS: by default `verify-full` (loopback: `prefer`).")
+        .in_sql(),
     setting("certificate", Text, "For TLS: a PEM file with the server's authority.").in_sql(),
     CONNECT_TIMEOUT,
     SILENCE_TIMEOUT,
@@ -210,9 +211,7 @@ impl TableRules for MysqlTables {
             draft.set_time_zone(zone);
             draft.settings.remove(ZONE_IS_IMPLIED.name);
         }
-        if let Some(mode) =
-            SslMode::NAMES.iter().find(|name| SslMode::parse(name) == Some(url.server.ssl_mode))
-        {
+        if let Some(mode) = SslMode::NAMES.iter().find(|name| SslMode::parse(name) == url.ssl_mode) {
             draft.settings.entry("ssl_mode".to_owned()).or_insert_with(|| text(*mode));
         }
         let start = match table.option("debezium.snapshot.mode").map(str::to_ascii_lowercase).as_deref() {

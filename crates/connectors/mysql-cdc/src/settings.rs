@@ -112,7 +112,7 @@ impl SourceSettings {
         }
         let keyed =
             |of: &Arc<Field>| Field::clone(of).with_nullable(of.is_nullable() && !key.contains(of.name()));
-        let mut server = Server::of_source(&SOURCE, settings, "certificate");
+        let mut server = Server::of_source(&SOURCE, settings, weir_postgres::TlsNames::default());
         let table: String = own.value("table_name");
         let positions = |name: &str| {
             let read = position::of_value(settings.internal(name)?);
