@@ -245,11 +245,31 @@ pub async fn read_definition(session: &mut Session<'_>, name: &TableName) -> Res
     Ok(Vec::from_iter(rows.into_iter().filter_map(defined)).into())
 }
 
-/// The columns of the primary key, in lower case.
+/// The columns of the table's key, in lower case; none if it has none.
 pub async fn read_key_names(session: &mut Session<'_>, name: &TableName) -> Result<Vec<String>> {
     let indexes = name.in_catalog("statistics");
-    let sql = format!("SELECT column_name {indexes} AND index_name = 'PRIMARY' ORDER BY seq_in_index");
-    Ok(session.ask(&sql).await?.concat().iter().map(|name| name.to_lowercase()).collect())
+    let facts = "index_name, column_name, nullable";
+    let parts =
+        session.ask(&format!("SELECT {facts} {indexes} AND non_unique = 0 ORDER BY seq_in_index")).await?;
+    Ok(choose_key(&parts, &session.settings.key))
+}
+
+/// The primary key, or else a unique index on columns without nulls: a declared one first, then the shortest.
+/// Each of the `parts` of unique indexes has the index, its column unless it is an expression, and `YES` if
+/// it takes nulls.
+fn choose_key(parts: &[Vec<String>], declared: &[String]) -> Vec<String> {
+    let mut indexes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for part in parts {
+        indexes.entry(part[0].as_str()).or_default().push(part[1].to_lowercase());
+    }
+    for part in parts.iter().filter(|part| part[1].is_empty() || part[2] == "YES") {
+        indexes.remove(part[0].as_str());
+    }
+    let is_declared = |column: &String| declared.iter().any(|name| name.to_lowercase() == *column);
+    let best = indexes
+        .into_iter()
+        .min_by_key(|(name, columns)| (*name != "PRIMARY", !columns.iter().all(is_declared), columns.len()));
+    best.map(|(_, columns)| columns).unwrap_or_default()
 }
 
 async fn read_columns(
@@ -284,7 +304,7 @@ async fn read_columns(
     table.key = key.iter().map(named).collect::<Result<_>>()?;
     if key.is_empty() {
         return Err(not_ready(
-            format!("{table} has no primary key"),
+            format!("{table} has no primary key, and no unique index on NOT NULL columns"),
             format!("run: ALTER TABLE {table} ADD PRIMARY KEY (...)"),
         ));
     }
@@ -342,5 +362,31 @@ fn check_labels(table: &Table) -> Result<()> {
             "run: SET PERSIST binlog_row_metadata = 'FULL'",
         )),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::choose_key;
+
+    #[test]
+    fn key_is_the_primary_one_or_a_unique_index_without_nulls() {
+        let key = |parts: &[[&str; 3]], declared: &[&str]| {
+            let parts = Vec::from_iter(parts.iter().map(|part| part.map(str::to_owned).to_vec()));
+            choose_key(&parts, &Vec::from_iter(declared.iter().copied().map(str::to_owned))).join(",")
+        };
+        let parts = [
+            ["with_nulls", "a", ""],
+            ["with_nulls", "m", "YES"],
+            ["expression", "", ""],
+            ["pair", "B", ""],
+            ["pair", "a", ""],
+            ["single", "n", ""],
+            ["PRIMARY", "id", ""],
+        ];
+        assert_eq!(key(&parts[..3], &[]), "");
+        assert_eq!(key(&parts[..6], &[]), "n");
+        assert_eq!(key(&parts[..6], &["A", "b"]), "b,a");
+        assert_eq!(key(&parts, &["n"]), "id");
     }
 }

@@ -18,7 +18,7 @@ pub const ONE_TABLE: i64 = 1;
 /// The version of the stored form, which is a list of those.
 pub const TABLES: i64 = 2;
 
-/// Printed values: those of the declared columns, and then those of the primary key.
+/// Printed values: those of the declared columns, and then those of the key.
 pub type Row = Vec<Option<String>>;
 /// The end of a row.
 pub type Key = [Option<String>];

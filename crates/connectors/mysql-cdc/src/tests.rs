@@ -476,3 +476,15 @@ async fn refusal_at_submission_names_the_fix() {
         assert_stops(submit().await, cause);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-long"]
+async fn unique_index_without_nulls_serves_as_the_key() {
+    let table = "CREATE TABLE t (id int NOT NULL UNIQUE, n int UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2)";
+    let server = server(AS_INSTALLED, table);
+    let mut job = Job::started(&server, PLAIN, &[]).await;
+    server.sql("DELETE FROM t WHERE id = 1; UPDATE t SET id = 3; INSERT INTO t VALUES (4, 4)");
+    job.assert_mirrors(&server).await;
+    server.sql("DROP INDEX id ON t");
+    assert_stops(job.catch_up(&server).await, "no unique index");
+}
