@@ -39,14 +39,29 @@ pub(crate) fn lock(data_dir: &Path) -> Result<File, CoordinatorError> {
         let path = path.to_owned();
         move |source| CoordinatorError::DataDir { path, source }
     };
-    weir_durable::create_directory(data_dir).map_err(failed(data_dir))?;
+    weir_durable::create_private_directory(data_dir).map_err(failed(data_dir))?;
     let lock_path = data_dir.join("coordinator.lock");
     let lock = File::create(&lock_path).map_err(failed(&lock_path))?;
     match lock.try_lock() {
-        Ok(()) => Ok(lock),
+        Ok(()) => close_own_directories(data_dir).map(|()| lock).map_err(failed(data_dir)),
         Err(TryLockError::WouldBlock) => Err(CoordinatorError::DataDirInUse { path: data_dir.to_owned() }),
         Err(TryLockError::Error(source)) => Err(failed(&lock_path)(source)),
     }
+}
+
+/// Closes what has secrets or rows to other users. The data directory itself may hold files of others.
+fn close_own_directories(data_dir: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let name = name.split_once(".taken-over").map_or(&*name, |(first, _)| first);
+        if ["archive", "checkpoints", "jobs", "log"].contains(&name)
+            && let Err(error) = weir_durable::close_directory(&path)
+        {
+            tracing::warn!("other users may read {}: run `chmod 700` as its owner ({error})", path.display());
+        }
+    }
+    Ok(())
 }
 
 /// Where a coordinator keeps its part of the replicated log.
@@ -95,6 +110,21 @@ mod tests {
         let terms: Vec<u64> =
             (0..3).map(|_| Leadership::acquire(dir.path()).expect("the directory is free").term()).collect();
         assert_eq!(terms, [1, 2, 3]);
+    }
+
+    #[test]
+    fn open_directories_are_closed_unless_a_user_named_them() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let dir = tempfile::tempdir().expect("a directory");
+        let paths = ["", "foreign", "jobs", "jobs.taken-over-2", "log"].map(|name| dir.path().join(name));
+        for path in &paths {
+            fs::create_dir_all(path).expect("creates");
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("opens");
+        }
+        let _lock = lock(dir.path()).expect("the directory is free");
+        let modes = paths.map(|path| fs::metadata(path).expect("is there").permissions().mode() & 0o777);
+        assert_eq!(modes, [0o755, 0o755, 0o700, 0o700, 0o700]);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::fs::File;
 use std::future::{Future, poll_fn};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,8 +70,8 @@ pub fn write_crashes(data_dir: &Path) -> io::Result<()> {
     if HANDLERS.get().is_some() {
         return Ok(());
     }
-    std::fs::create_dir_all(data_dir)?;
-    let crashes = File::options().create(true).append(true).open(data_dir.join(FILE_NAME))?;
+    weir_durable::create_private_directory(data_dir)?;
+    let crashes = File::options().create(true).append(true).mode(0o600).open(data_dir.join(FILE_NAME))?;
     let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     // On a stack of its own, which Rust gives to every thread: that of the task may be used up.
     let action = SigAction::new(SigHandler::Handler(on_fatal_signal), SaFlags::SA_ONSTACK, SigSet::empty());

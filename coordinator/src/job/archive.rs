@@ -30,7 +30,7 @@ impl Archive {
     /// Uses `data_dir/archive`; makes it when missing.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, CoordinatorError> {
         let dir = data_dir.join("archive");
-        weir_durable::create_directory(&dir)
+        weir_durable::create_private_directory(&dir)
             .map_err(|source| CoordinatorError::DataDir { path: dir.clone(), source })?;
         Ok(Archive::Files(dir))
     }

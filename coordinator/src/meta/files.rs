@@ -55,7 +55,7 @@ impl MetaFiles {
     /// Uses `data_dir/jobs`, for the coordinator that leads in `term`; makes it when missing.
     pub(crate) fn open(data_dir: &Path, term: u64) -> Result<Self, CoordinatorError> {
         let dir = data_dir.join("jobs");
-        weir_durable::create_directory(&dir)
+        weir_durable::create_private_directory(&dir)
             .map_err(|source| CoordinatorError::DataDir { path: dir.clone(), source })?;
         let files = MetaFiles { data_dir: data_dir.to_owned(), dir, term, writing: Arc::default() };
         files.sweep().map_err(|source| CoordinatorError::DataDir { path: files.dir.clone(), source })?;

@@ -203,7 +203,7 @@ impl FileRunner<'_> {
             functions: engine.functions(),
             catalog: &engine.catalog(),
         };
-        let directory = tempfile::Builder::new().prefix("weir-test-").tempdir();
+        let directory = crate::scratch::directory("weir-test-");
         job_test::run(test, tested, program, directory.context("make a scratch directory")?.path()).await
     }
 }

@@ -35,6 +35,7 @@ mod residency;
 mod rewind;
 pub mod rules;
 pub mod run;
+mod scratch;
 pub mod servers;
 pub mod service_manager;
 pub mod signals;

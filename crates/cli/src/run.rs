@@ -157,10 +157,7 @@ pub(crate) async fn start_temporary_cluster(
     memory: Option<u64>,
     http: Option<SocketAddr>,
 ) -> anyhow::Result<(Cluster, tempfile::TempDir)> {
-    let data = tempfile::Builder::new()
-        .prefix("weir-local-")
-        .tempdir()
-        .context("make a directory for the cluster")?;
+    let data = crate::scratch::directory("weir-local-").context("make a directory for the cluster")?;
     let mut cluster_options = ClusterOptions::new(data.path());
     // As many slots as any job may need, because this cluster has only one user.
     cluster_options.slots = PARALLELISM_MAX;

@@ -135,6 +135,8 @@ pub async fn local(options: LocalOptions) -> anyhow::Result<()> {
     }
     let shutdown = signals::shutdown()?;
     network::allow_connections(network::HTTP_CONNECTIONS_MAX);
+    weir_durable::create_private_directory(&options.data_dir)
+        .with_context(|| format!("make the data directory {}", options.data_dir.display()))?;
     let mut cluster_options = ClusterOptions::new(options.data_dir);
     cluster_options.listen = options.listen;
     cluster_options.http = Some(options.http);

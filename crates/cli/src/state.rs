@@ -70,8 +70,7 @@ pub(crate) fn common_arguments(own: &ArgMatches) -> Result<Arguments, clap::Erro
 
 pub(crate) async fn run(own: &ArgMatches) -> anyhow::Result<()> {
     let options = StateOptions::from_arg_matches(own)?;
-    let scratch =
-        tempfile::Builder::new().prefix("weir-state-").tempdir().context("make a scratch directory")?;
+    let scratch = crate::scratch::directory("weir-state-").context("make a scratch directory")?;
     let reader = StateReader::new(engine().catalog(), engine().functions().clone())
         .with_directory(scratch.path().join("state"));
     // The directory may have gigabytes, so an interrupt must not skip its removal.

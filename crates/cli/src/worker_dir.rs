@@ -28,7 +28,7 @@ impl TemporaryWorkerDir {
     ///
     /// **Errors**: it cannot be created.
     pub fn below(parent: &Path) -> io::Result<TemporaryWorkerDir> {
-        let directory = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?;
+        let directory = crate::scratch::directory_in(parent, PREFIX)?;
         let unnamed = directory.path().join("lock.new");
         let lock = File::create(&unnamed)?;
         lock.lock()?;

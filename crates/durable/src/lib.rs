@@ -8,8 +8,9 @@
 //! Why not a crate: they replace files, but do not sync new parent directories.
 
 use std::cell::Cell;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Suffix of the temporary file, which a crash may leave.
@@ -85,11 +86,45 @@ pub fn remove(path: &Path) -> io::Result<()> {
 ///
 /// **Errors**: a directory that cannot be created or synced.
 pub fn create_directory(directory: &Path) -> io::Result<()> {
+    create_with_mode(directory, 0o777)
+}
+
+/// As [`create_directory`], for Weir's own data: a new directory gets its [`private_mode`]. New parents
+/// follow the umask, because they may also hold output. An existing directory stays as it is.
+///
+/// **Errors**: a directory that cannot be created or synced.
+pub fn create_private_directory(directory: &Path) -> io::Result<()> {
+    create_with_mode(directory, private_mode(directory))
+}
+
+/// The widest mode for Weir's own data at `path`: 0700, or 0770 in a directory that a group shares. That is
+/// one with the setgid bit to which the group may write. If `path` is missing, its nearest parent decides.
+pub fn private_mode(path: &Path) -> u32 {
+    const SHARED: u32 = 0o2020;
+    let nearest = path.ancestors().chain([Path::new(".")]).find_map(|path| fs::metadata(path).ok());
+    if nearest.is_some_and(|nearest| nearest.mode() & SHARED == SHARED) { 0o770 } else { 0o700 }
+}
+
+/// Narrows a directory to its [`private_mode`], since Weir 0.3 left them open. Only for a directory whose
+/// name Weir chose: one that a user names may be `/tmp`. A link, or a missing directory, is left alone.
+///
+/// **Errors**: the mode cannot be changed, for example because another user owns the directory.
+pub fn close_directory(directory: &Path) -> io::Result<()> {
+    let Some(found) = fs::symlink_metadata(directory).ok().filter(fs::Metadata::is_dir) else {
+        return Ok(());
+    };
+    match found.mode() & 0o777 & !private_mode(directory) {
+        0 => Ok(()),
+        excess => fs::set_permissions(directory, Permissions::from_mode(found.mode() & 0o7777 & !excess)),
+    }
+}
+
+fn create_with_mode(directory: &Path, mode: u32) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
     parent(directory).map_or(Ok(()), create_directory)?;
-    match fs::create_dir(directory) {
+    match DirBuilder::new().mode(mode).create(directory) {
         // Another process was faster.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && directory.is_dir() => {}
         created => created?,
@@ -125,6 +160,37 @@ mod tests {
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).expect("lists");
         entries.map(|entry| entry.expect("lists").file_name().into_string().expect("UTF-8")).collect()
+    }
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).expect("is there").mode() & 0o777
+    }
+
+    #[test]
+    fn only_the_new_directory_is_private() {
+        let top = tempfile::tempdir().expect("a directory");
+        let (output, data) = (top.path().join("output"), top.path().join("parent/data"));
+        create_directory(&output).expect("creates");
+        create_private_directory(&data).expect("creates");
+        assert_eq!([mode(&data), mode(&top.path().join("parent"))], [0o700, mode(&output)]);
+        fs::set_permissions(&data, Permissions::from_mode(0o755)).expect("opens");
+        create_private_directory(&data).expect("is there");
+        assert_eq!(mode(&data), 0o755);
+    }
+
+    #[test]
+    fn closing_keeps_a_sharing_group_and_follows_no_link() {
+        let top = tempfile::tempdir().expect("a directory");
+        let link = top.path().join("link");
+        close_directory(&link).expect("is missing");
+        std::os::unix::fs::symlink(top.path(), &link).expect("links");
+        for (before, after) in [(0o755, 0o700), (0o775, 0o700), (0o2775, 0o770)] {
+            fs::set_permissions(top.path(), Permissions::from_mode(before)).expect("opens");
+            close_directory(&link).expect("is a link");
+            assert_eq!(mode(top.path()), before & 0o777);
+            close_directory(top.path()).expect("closes");
+            assert_eq!([mode(top.path()), private_mode(&top.path().join("a/b"))], [after; 2]);
+        }
     }
 
     #[test]

@@ -94,7 +94,7 @@ impl LogFiles {
     ///
     /// **Errors**: `WouldBlock` if somebody else has it open.
     pub fn open(directory: &Path) -> io::Result<Self> {
-        weir_durable::create_directory(directory)?;
+        weir_durable::create_private_directory(directory)?;
         let lock = File::create(directory.join("lock"))?;
         lock.try_lock()?;
         Ok(LogFiles {

@@ -30,7 +30,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("weir-graph", &["weir-connector-spec", "weir-core"], &["tokio", "prost", "tonic", "datafusion-expr"]),
     ("weir-expr", &["weir-core"], &["tokio", "tonic"]),
     ("weir-sql", &["weir-connector-spec", "weir-core", "weir-graph", "weir-expr"], &["tokio", "tonic"]),
-    ("weir-state", &["weir-core"], &["tokio", "prost", "tonic", "object_store"]),
+    ("weir-state", &["weir-core", "weir-durable"], &["tokio", "prost", "tonic", "object_store"]),
     ("weir-http", &["weir-core"], &["prost", "tonic"]),
     ("weir-s3", &["weir-core", "weir-http"], &["prost", "tonic"]),
     (
@@ -38,7 +38,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         &["weir-connector-kit", "weir-connector-spec", "weir-core", "weir-http", "weir-s3"],
         &["tonic"],
     ),
-    ("weir-checkpoint", &["weir-blocking", "weir-core", "weir-s3"], &["prost", "tonic"]),
+    ("weir-checkpoint", &["weir-blocking", "weir-core", "weir-durable", "weir-s3"], &["prost", "tonic"]),
     ("weir-connector-api", &["weir-connector-spec", "weir-core"], &["prost", "tonic"]),
     ("weir-operator-api", &["weir-connector-api", "weir-core", "weir-state"], &["prost", "tonic"]),
     (
@@ -156,6 +156,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
             "weir-blocking",
             "weir-connector-spec",
             "weir-core",
+            "weir-durable",
             "weir-graph",
             "weir-expr",
             "weir-formats",
@@ -262,6 +263,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
             "weir-faults",
             "weir-coordinator",
             "weir-core",
+            "weir-durable",
             "weir-graph",
             "weir-connector-api",
             "weir-proto",

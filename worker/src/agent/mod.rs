@@ -215,6 +215,11 @@ async fn run_until(
 
 /// Creates the parts of a worker. Nothing runs yet.
 fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>) -> Worker {
+    for path in [STATE, COPIES].map(|name| config.data_dir.join(name)) {
+        if let Err(error) = weir_durable::close_directory(&path) {
+            tracing::warn!("other users may read {}: run `chmod 700` as its owner ({error})", path.display());
+        }
+    }
     let memory = memory::divide(config.memory_bytes);
     let seeds = Seeds::new(config.simulated.as_ref().map(|simulated| simulated.seed), Arc::clone(&clock));
     let (stores, state) = match &config.simulated {

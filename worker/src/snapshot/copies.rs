@@ -72,7 +72,9 @@ impl LocalCopies {
         let job = path.split('/').next().and_then(|directory| directory.parse::<JobId>().ok());
         self.used_at.lock().extend(job.map(|job| (job, self.clock.monotonic())));
         let (file, unfinished) = (self.root.join(path), self.root.join(format!("{path}.{UNFINISHED}")));
+        let root = self.root.clone();
         let write = move || -> std::io::Result<()> {
+            weir_durable::create_private_directory(&root)?;
             if let Some(directory) = file.parent() {
                 std::fs::create_dir_all(directory)?;
             }

@@ -6,10 +6,10 @@
 //! or none, also after a crash at any step. A crash leaves only an unfinished file, which is listed and
 //! swept. Large objects bypass the page cache where the file system supports it.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -266,7 +266,7 @@ fn put(root: &Path, name: &Path, unfinished: &Path, bytes: &Bytes) -> Result<()>
     // The name is below the root, so it has a parent.
     let directory = name.parent().unwrap_or(root);
     let oldest = directory.ancestors().find(|directory| directory.exists()).unwrap_or(root).to_owned();
-    let file = create(directory, unfinished).map_err(error)?;
+    let file = create(root, directory, unfinished).map_err(error)?;
     let linked = write(file, unfinished, bytes).map_err(error).and_then(|()| link(unfinished, name, bytes));
     // Removes the unfinished name in any case. A sweep finds it when this fails.
     let unlinked = fs::remove_file(unfinished).map_err(error);
@@ -297,10 +297,19 @@ fn link(unfinished: &Path, name: &Path, bytes: &Bytes) -> Result<()> {
 }
 
 /// Creates the unfinished file and its directories. A concurrent delete may remove an empty one in between.
-fn create(directory: &Path, unfinished: &Path) -> io::Result<File> {
+/// The file is private too, because its directory may be an open one that existed before.
+fn create(root: &Path, directory: &Path, unfinished: &Path) -> io::Result<File> {
+    let mode = weir_durable::private_mode(directory);
     let mut round = 1;
     loop {
-        let created = fs::create_dir_all(directory).and_then(|()| File::create_new(unfinished));
+        let created = weir_durable::create_private_directory(root)
+            // A file is in the way, which must not pass for an object that exists.
+            .map_err(|error| match error.kind() {
+                ErrorKind::AlreadyExists => io::Error::from_raw_os_error(libc::ENOTDIR),
+                _ => error,
+            })
+            .and_then(|()| DirBuilder::new().recursive(true).mode(mode).create(directory))
+            .and_then(|()| File::options().write(true).create_new(true).mode(mode & 0o666).open(unfinished));
         match created {
             Err(error) if error.kind() == ErrorKind::NotFound && round < DIRECTORY_ROUNDS_MAX => round += 1,
             created => return created,
@@ -403,6 +412,20 @@ fn walk(root: &Path, below: &str, listed: &mut Vec<ListedObject>) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn objects_are_private_in_a_root_that_stays_open() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let directory = tempfile::tempdir().expect("a test may make a directory");
+        let root = directory.path();
+        fs::set_permissions(root, fs::Permissions::from_mode(0o755)).expect("it is ours");
+        for name in ["object", "job/object"] {
+            put(root, &root.join(name), &root.join("unfinished"), &Bytes::new()).expect("there is room");
+        }
+        let mode = |name| fs::metadata(root.join(name)).expect("it is there").permissions().mode() & 0o777;
+        assert_eq!(["", "object", "job", "job/object"].map(mode), [0o755, 0o600, 0o700, 0o600]);
+    }
 
     #[test]
     fn ranges_are_exact_wherever_they_lie_in_their_blocks() {

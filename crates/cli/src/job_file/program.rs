@@ -35,9 +35,7 @@ pub(super) fn is_program(path: &Path) -> bool {
 pub(super) fn job_file(path: &Path, given: &BTreeMap<String, String>) -> anyhow::Result<String> {
     let name = path.display();
     std::fs::File::open(path).with_context(|| format!("read the file '{name}'"))?;
-    // The job file has the secrets of the program, and a temporary directory is readable by all.
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    let directory = tempfile::Builder::new().prefix("weir-program-").permissions(private).tempdir();
+    let directory = crate::scratch::directory("weir-program-");
     let directory = directory.context("make a directory for the job file")?;
     let written = directory.path().join("job.json");
 

@@ -43,7 +43,7 @@ pub async fn run(options: &BacktestOptions) -> anyhow::Result<()> {
     if super::file_of(&options.job).is_none() {
         refuse_python(&job)?;
     }
-    let decisions = tempfile::Builder::new().prefix("weir-labels-").tempdir();
+    let decisions = crate::scratch::directory("weir-labels-");
     let decisions = decisions.context("make a directory for the decisions")?;
     let add_label =
         |label| Labelled::add_to(&mut job, &book, label, decisions.path(), &crate::engine().catalog());
@@ -77,7 +77,7 @@ fn refuse_python(job: &SubmittedJob) -> anyhow::Result<()> {
 
 async fn run_here(job: &SubmittedJob) -> anyhow::Result<v1::JobDetails> {
     let signals = Signals::listen()?;
-    let data = tempfile::Builder::new().prefix("weir-backtest-").tempdir();
+    let data = crate::scratch::directory("weir-backtest-");
     let data = data.context("make a directory for the cluster")?;
     let options = ClusterOptions { slots: PARALLELISM_MAX, ..ClusterOptions::new(data.path()) };
     let mut cluster = crate::engine().clone().without_exports().start(options).await?;

@@ -54,7 +54,7 @@ impl RocksStore {
     }
 
     fn create(directory: &Path, memory: usize) -> std::result::Result<Self, Box<dyn Error>> {
-        std::fs::create_dir_all(directory)?;
+        weir_durable::create_private_directory(directory)?;
         let lock = File::create(directory.join("in-use"))?;
         lock.try_lock().map_err(|error| format!("another process seems to use it: {error}"))?;
         // A worker of 0.1 has a database here, and holds only the lock of that.
