@@ -51,7 +51,9 @@ impl Logged {
             BinlogValue::Jsonb(value) => Some(json::print(value.parse()?)),
             BinlogValue::JsonDiff(_) => None,
         };
-        printed.ok_or_else(|| Error::other(format!("a value of '{}' is not valid for its type", self.name)))
+        let invalid =
+            || format!("a value of '{}' is not valid for its type, and must be corrected", self.name);
+        printed.ok_or_else(|| Error::other(invalid()))
     }
 
     fn parse<'a>(&'a self, input: &mut ParseBuf<'a>) -> Result<BinlogValue<'a>> {
@@ -71,11 +73,13 @@ impl Logged {
         }))
     }
 
+    /// `None` for invalid bytes: a replacement character would make different texts, and keys, equal.
     fn text(&self, bytes: Vec<u8>) -> Option<String> {
-        let decode = |bytes: &[u8]| Some(self.encoding?.decode_without_bom_handling(bytes).0.into_owned());
-        match self.encoding == Some(UTF_8) {
-            true => String::from_utf8(bytes).map_or_else(|invalid| decode(invalid.as_bytes()), Some),
-            false => decode(&bytes),
+        match self.encoding? {
+            encoding if encoding == UTF_8 => String::from_utf8(bytes).ok(),
+            encoding => {
+                encoding.decode_without_bom_handling_and_without_replacement(&bytes).map(String::from)
+            }
         }
     }
 
@@ -169,6 +173,25 @@ fn decimal(bytes: &[u8], whole: usize, scale: usize) -> Vec<u8> {
 mod tests {
     use mysql_common::binlog::decimal::Decimal;
     use proptest::prelude::*;
+
+    #[test]
+    fn text_with_invalid_bytes_is_not_read() {
+        let read = |encoding, logged: &[u8]| {
+            let column = super::Logged {
+                name: "note".to_owned(),
+                kind: super::ColumnType::MYSQL_TYPE_VARCHAR,
+                sizes: vec![40, 0],
+                shape: super::Shape::Text,
+                is_unsigned: false,
+                encoding: Some(encoding),
+                labels: Vec::new(),
+            };
+            column.read(&mut super::ParseBuf(logged)).ok()
+        };
+        assert_eq!(read(encoding_rs::UTF_8, b"\x02\xc3\xa9").as_deref(), Some("é"));
+        assert_eq!(read(encoding_rs::WINDOWS_1252, b"\x01\xe9").as_deref(), Some("é"));
+        assert_eq!(read(encoding_rs::UTF_8, b"\x01\xe9"), None);
+    }
 
     proptest! {
         #[test]

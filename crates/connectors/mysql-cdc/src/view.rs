@@ -18,7 +18,7 @@ use crate::inspect::Table;
 use crate::layout::{Change, CharacterSets, Layout};
 use crate::log::{Entry, Log, Until};
 use crate::position::{Key, Row};
-use crate::session::{Comparer, Session, WAIT_FOR_JOB, changed, in_time, quote};
+use crate::session::{Comparer, Session, WAIT_FOR_JOB, changed, in_time, not_ready, quote};
 use crate::settings::SourceSettings;
 use crate::statement::alteration;
 
@@ -199,7 +199,10 @@ async fn query(
     let mut count = 0;
     loop {
         match in_time(settings, rows.next().map(unless_migrated)).await? {
-            Some(Some(row)) => take(print(row)),
+            Some(Some(row)) => {
+                check_texts(&row)?;
+                take(print(row));
+            }
             Some(None) => break,
             None => return Ok(None),
         }
@@ -208,6 +211,21 @@ async fn query(
     // Frees the table's definition. Otherwise a migration would wait, and all queries behind it.
     session.ask("ROLLBACK TO page").await?;
     Ok(Some(count))
+}
+
+/// Refuses a text that is not UTF-8, which the server lets pass if it encodes a surrogate.
+fn check_texts(row: &mysql_async::Row) -> Result<()> {
+    const BINARY: u16 = 63;
+    for (index, column) in row.columns_ref().iter().enumerate() {
+        if column.character_set() != BINARY
+            && let Some(mysql_async::Value::Bytes(text)) = row.as_ref(index)
+            && std::str::from_utf8(text).is_err()
+        {
+            let (table, name) = (column.table_str(), column.name_str());
+            return Err(not_ready(format!("a text in {table}.{name} is not valid UTF-8"), "correct it"));
+        }
+    }
+    Ok(())
 }
 
 /// How much of the log a transaction may see.
