@@ -184,6 +184,11 @@ impl RowBuilder {
         self.fields.iter().position(|field| field.name().as_bytes() == name)
     }
 
+    /// Index of the only field that has that name in any case.
+    pub(crate) fn index_in_any_case(&self, name: &[u8]) -> Option<usize> {
+        crate::names::place_in_any_case(name, self.fields.iter().map(|field| field.name()))
+    }
+
     /// Number of rows closed.
     pub fn closed(&self) -> usize {
         self.nulls.len()

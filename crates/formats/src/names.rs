@@ -10,6 +10,20 @@ pub fn are_alike(one: &str, other: &str) -> bool {
     letters(one).eq(letters(other))
 }
 
+/// Whether two names are equal if case is ignored.
+pub(crate) fn are_equal_in_any_case(one: &[u8], other: &[u8]) -> bool {
+    let lower = |name: &[u8]| String::from_utf8_lossy(name).to_lowercase();
+    one.len() == other.len()
+        && (one.eq_ignore_ascii_case(other) || !one.is_ascii() && lower(one) == lower(other))
+}
+
+/// The place of the column that has this name in any case, unless several have.
+pub(crate) fn place_in_any_case(name: &[u8], columns: impl Iterator<Item: AsRef<[u8]>>) -> Option<usize> {
+    let mut found = columns.enumerate().filter(|(_, column)| are_equal_in_any_case(name, column.as_ref()));
+    let (place, _) = found.next()?;
+    found.next().is_none().then_some(place)
+}
+
 /// The places of the names that may mean a column: those equal to its name, or else those that are alike and
 /// can mean no other column.
 pub fn places_of(column: &str, names: &[String], schema: &Schema) -> Vec<usize> {

@@ -7,6 +7,8 @@ use weir_connector_spec::{
 };
 use weir_core::Value;
 
+use crate::names::are_equal_in_any_case;
+
 /// Sets the schema with which a source reads messages of plain Avro. `fields` are those of the part, by
 /// their names there.
 #[cfg_attr(not(feature = "schemas"), allow(unused_variables, reason = "only Avro has such a schema"))]
@@ -50,7 +52,15 @@ pub fn columns_to_read(
         true => Column { sql_type: SqlType::String, ..column.clone() },
         false => column.clone(),
     };
-    table.columns_to_read(|name| needs_all || is_needed(name), outside).into_iter().map(as_written).collect()
+    // JSON would give the field `M` to the column `m`, if the source did not know of the column `M`.
+    let is_json = table.format_name(RecordPart::Value).ends_with("json");
+    let has_needed_twin = |name: &str| {
+        let mut names = table.columns.iter().map(|column| column.name.as_str());
+        is_json
+            && names.any(|twin| are_equal_in_any_case(twin.as_bytes(), name.as_bytes()) && is_needed(twin))
+    };
+    let is_read = |name: &str| needs_all || is_needed(name) || has_needed_twin(name);
+    table.columns_to_read(is_read, outside).into_iter().map(as_written).collect()
 }
 
 /// Sets what reading and writing have in common, and the `settings` that have options.

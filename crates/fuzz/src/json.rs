@@ -91,6 +91,7 @@ fn compare_with_serde(line: &[u8], row: &str) {
     // As a value, `serde_json` refuses huge numbers and lone surrogates even in fields that nobody reads.
     let Ok(expected) = serde_json::from_slice::<Value>(line) else { return };
     let row: Value = serde_json::from_str(row).expect("rows are written as JSON");
-    assert_eq!(row["s"], expected["s"]);
-    assert_eq!(row["n"].as_f64(), expected["n"].as_f64());
+    let field = |name: &str| expected.get(name).unwrap_or(&expected[name.to_uppercase()]);
+    assert_eq!(row["s"], *field("s"));
+    assert_eq!(row["n"].as_f64(), field("n").as_f64());
 }

@@ -141,7 +141,7 @@ impl Sniffer {
                 layout.warnings.extend(values::misspelled_name(&text, &self.schema).map(|(column, name)| {
                     format!(
                         "the first record has '{name}' but no '{column}', so that column is null: names in \
-                         JSON must match exactly"
+                         JSON may differ only in case"
                     )
                 }));
             }

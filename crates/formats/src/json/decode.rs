@@ -8,6 +8,7 @@
 //! affected. The rules:
 //! - Fields that the schema does not declare are skipped, unless the user wants them refused. They must be
 //!   valid JSON, and their numbers may have any size.
+//! - A field whose name differs from a column's only in case is read if the object lacks the exact name.
 //! - A missing field or `null` is null, and an error if the column is `NOT NULL`. The user may want missing
 //!   fields refused. If a field is repeated, the last one counts.
 //! - Values are not converted between types: `"1"` is not a number, `1.0` is not a whole number, and `1` is
@@ -56,6 +57,10 @@ pub struct Decoder {
     required: Vec<bool>,
     stamp: u64,
     order: FieldOrder,
+    /// The column and the offset of each value of the current object whose name has another case.
+    other_cases: Vec<(usize, usize)>,
+    /// The stamp of the last record of which such a value was read.
+    other_case_stamp: u64,
     /// How many fields the last object had.
     field_count: usize,
     tries: alike::Tries,
@@ -93,6 +98,8 @@ impl Decoder {
             columns,
             schema,
             stamp: 0,
+            other_cases: Vec::new(),
+            other_case_stamp: 0,
             field_count: 0,
             tries: alike::Tries::default(),
             current: None,
@@ -147,6 +154,7 @@ impl Decoder {
     fn object(&mut self, bytes: &[u8], at: usize) -> ScanResult<(usize, usize)> {
         self.current = None;
         self.stamp += 1;
+        self.other_cases.clear();
         let (mut filled, mut position) = (0, 0);
         let mut at = skip_space(bytes, at);
         if byte(bytes, at) != b'{' {
@@ -159,10 +167,19 @@ impl Decoder {
                     filled += usize::from(self.stamps[index] != self.stamp);
                     self.field(bytes, at, index)?
                 }
-                NextField::Value(None, at) if self.refuses_unknown => return fault(UNKNOWN_FIELD, at),
+                NextField::Value(None, at) | NextField::OtherCase(_, at) if self.refuses_unknown => {
+                    return fault(UNKNOWN_FIELD, at);
+                }
+                NextField::OtherCase(index, at) => {
+                    self.other_cases.push((index, at));
+                    skip_value(bytes, at)?
+                }
                 NextField::Value(None, at) => skip_value(bytes, at)?,
                 NextField::End(at) => {
                     self.field_count = position;
+                    if !self.other_cases.is_empty() {
+                        filled += self.fill_from_other_cases(bytes)?;
+                    }
                     return Ok((filled, at));
                 }
             };
@@ -194,6 +211,20 @@ impl Decoder {
         };
         self.current = None;
         Ok(end)
+    }
+
+    /// Gives columns without a value the last one whose name has another case. Returns how many got one.
+    #[cold]
+    fn fill_from_other_cases(&mut self, bytes: &[u8]) -> ScanResult<usize> {
+        let mut filled = 0;
+        while let Some((index, at)) = self.other_cases.pop() {
+            if self.stamps[index] != self.stamp {
+                self.field(bytes, at, index)?;
+                self.other_case_stamp = self.stamp;
+                filled += 1;
+            }
+        }
+        Ok(filled)
     }
 
     fn fill_missing(&mut self, at: usize) -> ScanResult<()> {
@@ -613,21 +644,22 @@ fn row(rows: &mut RowBuilder, bytes: &[u8], at: usize, conversion: Conversion) -
     if byte(bytes, at) == b'}' {
         return close_row(rows, at);
     }
+    let (mut other_cases, mut unescaped) = (Vec::new(), Vec::new());
     loop {
         if byte(bytes, at) != b'"' {
             return fault("expected a field name in quotes", at);
         }
         let start = at + 1;
         let quoted = string_end(bytes, start)?;
-        let index = if quoted.has_escapes {
-            let mut name = Vec::new();
-            unescape(bytes, start, quoted.end, |piece| name.extend_from_slice(piece))?;
-            rows.index_of(&name)
+        let name: &[u8] = if quoted.has_escapes {
+            unescaped.clear();
+            unescape(bytes, start, quoted.end, |piece| unescaped.extend_from_slice(piece))?;
+            &unescaped
         } else {
-            rows.index_of(&bytes[start..quoted.end])
+            &bytes[start..quoted.end]
         };
         at = colon(bytes, quoted.end + 1)?;
-        at = match index {
+        at = match rows.index_of(name) {
             Some(index) => {
                 let closed = rows.closed();
                 let column = &mut rows.columns[index];
@@ -637,15 +669,24 @@ fn row(rows: &mut RowBuilder, bytes: &[u8], at: usize, conversion: Conversion) -
                 inner_value(column, bytes, at, conversion)?
             }
             None if rows.refuses_unknown => return fault(UNKNOWN_FIELD, at),
-            None => skip_value(bytes, at)?,
+            None => {
+                other_cases.extend(rows.index_in_any_case(name).map(|index| (index, at)));
+                skip_value(bytes, at)?
+            }
         };
         at = skip_space(bytes, at);
         match byte(bytes, at) {
             b',' => at = skip_space(bytes, at + 1),
-            b'}' => return close_row(rows, at),
+            b'}' => break,
             _ => return fault("expected a comma or the end of the object", at),
         }
     }
+    while let Some((index, start)) = other_cases.pop() {
+        if rows.columns[index].len() == rows.closed() {
+            inner_value(&mut rows.columns[index], bytes, start, conversion)?;
+        }
+    }
+    close_row(rows, at)
 }
 
 /// Ends a row at its brace. Returns the offset after that.

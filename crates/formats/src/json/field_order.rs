@@ -7,6 +7,7 @@
 use wide::u8x32;
 
 use super::scan::{ScanResult, byte, chunk, colon, fault, skip_space, string_end, unescape};
+use crate::names::place_in_any_case;
 
 /// Most fields per record whose order is remembered.
 const EXPECTED_MAX: usize = 1_024;
@@ -26,6 +27,9 @@ pub(super) struct FieldOrder {
 pub(super) enum NextField {
     /// The column of a field, if it is declared, and the offset of its value.
     Value(Option<usize>, usize),
+    /// The column that has the field's name in another case, and the offset of the value. The value counts
+    /// only if the object lacks the exact name.
+    OtherCase(usize, usize),
     /// The offset after the object.
     End(usize),
 }
@@ -39,6 +43,18 @@ pub(super) struct Expected {
     front: u8x32,
     unused: u32,
     pub(super) column: Option<usize>,
+    /// Without a column: the one that has its name in another case.
+    other_case: Option<usize>,
+}
+
+impl NextField {
+    #[inline(always)]
+    fn of(column: Option<usize>, other_case: Option<usize>, value: usize) -> NextField {
+        match (column, other_case) {
+            (None, Some(column)) => NextField::OtherCase(column, value),
+            _ => NextField::Value(column, value),
+        }
+    }
 }
 
 impl Expected {
@@ -108,7 +124,7 @@ impl FieldOrder {
         if let Some(expected) = self.expected.get(position)
             && let Some(value) = expected.value_after(bytes, at)
         {
-            return Ok(NextField::Value(expected.column, value));
+            return Ok(NextField::of(expected.column, expected.other_case, value));
         }
         if byte(bytes, at) == b'}' {
             Ok(NextField::End(at + 1))
@@ -131,7 +147,7 @@ impl FieldOrder {
         }
         let quoted = string_end(bytes, at + 1)?;
         let value = colon(bytes, quoted.end + 1)?;
-        let column = if quoted.has_escapes {
+        let (column, other_case) = if quoted.has_escapes {
             let mut name = Vec::new();
             unescape(bytes, at + 1, quoted.end, |piece| name.extend_from_slice(piece))?;
             self.column_of(&name, position)
@@ -141,13 +157,18 @@ impl FieldOrder {
         if position < EXPECTED_MAX {
             self.expected.resize_with(self.expected.len().max(position + 1), Expected::default);
             self.expected[position].set(&bytes[start..value], column);
+            self.expected[position].other_case = other_case;
         }
-        Ok(NextField::Value(column, value))
+        Ok(NextField::of(column, other_case, value))
     }
 
-    /// Looks up a name, starting at its position in the declared order.
-    fn column_of(&self, name: &[u8], position: usize) -> Option<usize> {
+    /// Looks up a name, starting at its position in the declared order. Returns its column, or else the
+    /// column that has it in another case.
+    fn column_of(&self, name: &[u8], position: usize) -> (Option<usize>, Option<usize>) {
         let start = position.min(self.names.len());
-        (start..self.names.len()).chain(0..start).find(|column| self.names[*column] == name)
+        match (start..self.names.len()).chain(0..start).find(|column| self.names[*column] == name) {
+            None => (None, place_in_any_case(name, self.names.iter())),
+            exact => (exact, None),
+        }
     }
 }

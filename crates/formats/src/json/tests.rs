@@ -81,6 +81,21 @@ fn date_that_flink_would_not_read_is_read_by_the_pattern_that_its_error_asks_for
 }
 
 #[test]
+fn name_in_another_case_is_read_if_the_exact_name_is_absent() {
+    let schema = schema(&[("id", "INT"), ("r", "ROW<n INT>"), ("ab", "INT"), ("AB", "INT")]);
+    let lines = [
+        r#"{"ID":1,"R":{"N":2}}"#,
+        r#"{"ID":"x","id":1,"r":{"N":"x","n":2}}"#,
+        r#"{"id":1,"Id":3,"r":{"n":2,"N":3},"Ab":4}"#,
+    ];
+    // Enough lines of each kind to be read as alike.
+    let text = lines.map(|line| format!("{line}\n").repeat(20)).concat().repeat(2);
+    let (batches, bad) = decode(&schema, text.as_bytes(), 1000);
+    assert!(bad.is_empty());
+    assert_eq!(encode(&batches), "{\"id\":1,\"r\":{\"n\":2},\"ab\":null,\"AB\":null}\n".repeat(120));
+}
+
+#[test]
 fn fields_come_in_any_order_and_may_be_missing_or_unknown() {
     check(
         &[("id", "STRING"), ("n", "BIGINT"), ("x", "DOUBLE")],

@@ -6,7 +6,7 @@
 
 use arrow_schema::Schema;
 
-use crate::names::places_of;
+use crate::names::{are_equal_in_any_case, places_of};
 
 /// Whether a file that begins with `front` has such records. One with lines of objects never has, even if
 /// its first line is damaged or an array.
@@ -23,7 +23,7 @@ pub fn has_spread_values(front: &[u8], schema: &Schema) -> bool {
         Some(b'{') if value_len(first).is_none() => {
             let names = first_names(front);
             let is_followed = |len: usize| front[len..].trim_ascii_start().starts_with(b"{");
-            names.iter().any(|name| schema.field_with_name(name).is_ok())
+            names.iter().any(|name| is_column(name, schema))
                 || !names.is_empty() && value_len(front).is_some_and(is_followed)
         }
         _ => false,
@@ -61,6 +61,10 @@ pub fn begins_long_object(front: &[u8], schema: &Schema) -> bool {
     false
 }
 
+fn is_column(name: &str, schema: &Schema) -> bool {
+    schema.fields().iter().any(|field| are_equal_in_any_case(name.as_bytes(), field.name().as_bytes()))
+}
+
 /// Whether the records of such a file are the items of an array.
 pub fn is_array(front: &[u8]) -> bool {
     front.trim_ascii_start().starts_with(b"[")
@@ -81,7 +85,7 @@ fn first_names(front: &[u8]) -> Vec<String> {
 /// An undeclared field of the first record, with an array whose first object has more of the columns than the
 /// record has.
 pub fn wrapped_records(front: &[u8], schema: &Schema) -> Option<String> {
-    let is_declared = |name: &str| schema.field_with_name(name).is_ok();
+    let is_declared = |name: &str| is_column(name, schema);
     let declared = |object: &Object| object.keys().filter(|name| is_declared(name)).count();
     let record = first_object(front)?;
     let has_records = |field: &serde_json::Value| {
@@ -98,12 +102,13 @@ pub fn wrapped_records(front: &[u8], schema: &Schema) -> Option<String> {
     record.iter().find(|(name, field)| !is_declared(name) && has_records(field)).map(|(name, _)| name.clone())
 }
 
-/// A column that the first record lacks, and the name that it has for it in another case.
+/// A column that the first record lacks, and its name there, which differs in blanks or underscores.
 pub fn misspelled_name(front: &[u8], schema: &Schema) -> Option<(String, String)> {
     let names = first_names(front);
     schema.fields().iter().find_map(|field| {
         let name = &names[*places_of(field.name(), &names, schema).first()?];
-        (name != field.name()).then(|| (field.name().clone(), name.clone()))
+        let is_read = are_equal_in_any_case(name.as_bytes(), field.name().as_bytes());
+        (!is_read).then(|| (field.name().clone(), name.clone()))
     })
 }
 

@@ -10,6 +10,7 @@ use arrow_schema::{DataType, Fields};
 use serde_json::Value;
 
 use crate::json::scan::{ScanResult, fault, skip_value};
+use crate::names::are_equal_in_any_case;
 
 /// Schemas that are remembered. A source meets one per table and version.
 const KNOWN_MAX: usize = 64;
@@ -69,7 +70,11 @@ impl KnownSchemas {
 }
 
 fn field<'s>(of: &'s Value, name: &str) -> Option<&'s Value> {
-    of["fields"].as_array()?.iter().find(|field| field["field"] == name)
+    let fields = of["fields"].as_array()?;
+    let is_in_any_case = |field: &&Value| {
+        field["field"].as_str().is_some_and(|own| are_equal_in_any_case(own.as_bytes(), name.as_bytes()))
+    };
+    fields.iter().find(|field| field["field"] == name).or_else(|| fields.iter().find(is_in_any_case))
 }
 
 fn of_fields(schema: &Value, columns: &Fields) -> Vec<Meaning> {

@@ -116,6 +116,11 @@ impl RowCells {
         loop {
             let (column, start) = match self.order.next(line, end, position)? {
                 NextField::Value(column, start) => (column, start),
+                NextField::OtherCase(column, start) => {
+                    // It leaves a value of this object alone, and a later exact name replaces it.
+                    let is_found = (at + 1..start).contains(&self.cells[column].start);
+                    ((!is_found).then_some(column), start)
+                }
                 NextField::End(end) => return Ok(end),
             };
             (end, position) = (skip_value(line, start)?, position + 1);

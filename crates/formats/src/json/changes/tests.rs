@@ -121,6 +121,12 @@ fn values_have_the_units_and_scales_of_their_schema() {
 }
 
 #[test]
+fn name_in_another_case_has_its_value_and_its_unit() {
+    let event = insertion(&json!({"name": "io.debezium.time.MicroTime"}), &json!(1_500_000));
+    assert_eq!(read(Envelope::Debezium, &["V TIME"], &[], &[event]), "+I {\"V\":\"00:00:01.500\"}\n");
+}
+
+#[test]
 fn values_without_a_schema_are_read_only_where_their_meaning_is_clear() {
     const NO_UNIT: &str = "the event does not name the unit";
     let (flink, micros) = ([("convert", "flink".into())], [("time_unit", "micros".into())]);

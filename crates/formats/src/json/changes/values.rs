@@ -94,6 +94,8 @@ impl ValueReader<'_> {
         let note = |name: &[u8], at| {
             if let Some(index) = rows.index_of(name) {
                 starts[index] = Some(at);
+            } else if let Some(index) = rows.index_in_any_case(name) {
+                starts[index] = starts[index].or(Some(at));
             }
             skip_value(self.line, at)
         };

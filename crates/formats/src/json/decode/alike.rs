@@ -66,7 +66,9 @@ impl Decoder {
         let (rows_before, mut most, mut lost) = (self.rows, LINES_MIN, 0);
         let filled = self.stamps.iter().filter(|stamp| **stamp == self.stamp).count();
         let is_each_once = |fields: &[Expected]| fields.iter().filter_map(|of| of.column).count() == filled;
-        let mut goes_on = self.order.first(self.field_count).is_some_and(is_each_once);
+        // A name in another case would be skipped here.
+        let mut goes_on = self.other_case_stamp != self.stamp
+            && self.order.first(self.field_count).is_some_and(is_each_once);
         while goes_on && !self.is_large() {
             let (rest, mut starts) = (&block[position.at..], [0; _]);
             let found = self.find_lines(rest, most.min(rows_max - self.rows), &mut starts);
