@@ -27,6 +27,9 @@ pub use lake::query_delta;
 pub use run_book::RunBook;
 pub use weir_launcher::{Process, TIMEOUT, files_below};
 
+/// The setting with which a job that ends drops its bad records instead of failing.
+pub const DROP_BAD_RECORDS: (&str, &str) = ("dead-letters.budget.share", "100%");
+
 /// The binary under test, built beside the tests, or beside the program that asks.
 pub fn weir() -> PathBuf {
     let program = std::env::current_exe().expect("the test has a path");

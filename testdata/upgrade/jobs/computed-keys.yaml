@@ -2,6 +2,7 @@
 # Event time starts over again and again, so late rows merge sessions that were emitted before any checkpoint.
 name: computed-keys
 parameters: {out: null, rate: null}
+config: {dead-letters.budget.share: 100%}
 operators:
   - {uid: csv, kind: file_source, path: ../input/others.csv.gz, rate: "${rate}", header: false, parallelism: 1, schema: [id BIGINT, k STRING, v BIGINT, ms BIGINT]}
   - {uid: early, kind: watermark, input: csv, column: t, time: from_epoch_millis(ms % 40000), parallelism: 1}

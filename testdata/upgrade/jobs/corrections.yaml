@@ -2,7 +2,7 @@
 # Each seventh row is half a minute late, so after a restore it runs its key again from a block that was stored.
 name: corrections
 parameters: {out: null, rate: null}
-config: {pipeline.auto-watermark-interval: 0}
+config: {pipeline.auto-watermark-interval: 0, dead-letters.budget.share: 100%}
 operators:
   - {uid: csv, kind: file_source, path: ../input/others.csv.gz, rate: "${rate}", header: false, parallelism: 1, schema: [id BIGINT, k STRING, v BIGINT, ms BIGINT]}
   - {uid: placed, kind: project, input: csv, parallelism: 1, columns: [id, k, v, CAST(v AS DOUBLE) / 100 AS lat, CAST(0.5 AS DOUBLE) AS lon]}

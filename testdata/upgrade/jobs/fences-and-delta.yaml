@@ -1,6 +1,7 @@
 # The state of geofences, and the unpublished files and markers of Delta sinks.
 name: fences-and-delta
 parameters: {out: null, rate: null}
+config: {dead-letters.budget.share: 100%}
 operators:
   - {uid: json, kind: file_source, path: ../input/events.jsonl, rate: "${rate}", parallelism: 1, schema: [id BIGINT, k STRING, v BIGINT, ms BIGINT]}
   - {uid: placed, kind: project, input: json, parallelism: 1, columns: [id, k, CAST(v AS DOUBLE) / 100 AS lat, CAST(0.5 AS DOUBLE) AS lon]}

@@ -2,7 +2,7 @@
 # A watermark follows each row, so the same rows are late in every run.
 name: fleet
 parameters: {out: null, rate: null}
-config: {pipeline.auto-watermark-interval: 0}
+config: {pipeline.auto-watermark-interval: 0, dead-letters.budget.share: 100%}
 operators:
   - {uid: fleet, kind: fleet, trucks: 8, duration: 4 h, report_interval: 1 min, silent: 0.2, malformed: 0.01, duplicates: 0.05, stored_and_forwarded: 0.05, pace: "${rate}"}
   - {uid: reports, kind: watermark, input: fleet, column: event_time, max_out_of_orderness: 11 min}

@@ -1,6 +1,7 @@
 -- The native form of keyed state: SST files with rows, timers and large keys, and layers of memory. The last
 -- events read from each of them.
 SET 'pipeline.name' = 'native';
+SET 'dead-letters.budget.share' = '100%';
 CREATE TABLE events (id BIGINT, ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t - INTERVAL '3' SECOND)
   WITH ('connector' = 'filesystem', 'path' = '../input/events.jsonl', 'format' = 'json', 'weir.rate' = '${rate}');
 CREATE TABLE bulk (id BIGINT, t AS TO_TIMESTAMP_LTZ(id / 4, 3), WATERMARK FOR t AS t - INTERVAL '1' SECOND)

@@ -1,5 +1,6 @@
 -- The state of SQL: groups, retractions, each kind of join, rankings, OVER, patterns and windows.
 SET 'pipeline.name' = 'queries';
+SET 'dead-letters.budget.share' = '100%';
 CREATE TABLE events (
   id BIGINT, k STRING, v BIGINT, ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t - INTERVAL '3' SECOND
 ) WITH ('connector' = 'filesystem', 'path' = '../input/events.jsonl', 'format' = 'json', 'weir.rate' = '${rate}');

@@ -2,7 +2,7 @@
 # files that outlast checkpoints. Each fifth row is an hour ahead, and does not move the watermark.
 name: rules-and-clocks
 parameters: {out: null, rate: null}
-config: {pipeline.auto-watermark-interval: 0}
+config: {pipeline.auto-watermark-interval: 0, dead-letters.budget.share: 100%}
 operators:
   - {uid: csv, kind: file_source, path: ../input/others.csv.gz, rate: "${rate}", header: false, parallelism: 1, schema: [id BIGINT, k STRING, v BIGINT, ms BIGINT]}
   - uid: leaping

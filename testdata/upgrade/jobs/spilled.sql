@@ -1,5 +1,6 @@
 -- State on disk: runs, cold keys and unindexed join rows. The last events ask for keys from all over it.
 SET 'pipeline.name' = 'spilled';
+SET 'dead-letters.budget.share' = '100%';
 CREATE TABLE events (id BIGINT)
   WITH ('connector' = 'filesystem', 'path' = '../input/events.jsonl', 'format' = 'json', 'weir.rate' = '${rate}');
 CREATE TABLE bulk (id BIGINT)

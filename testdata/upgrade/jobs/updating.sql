@@ -1,6 +1,7 @@
 -- Windows and a temporal join over updating input, and frames that end before their row. The watermark of the windows
 -- is an hour behind, because it would otherwise depend on timing which retractions are late.
 SET 'pipeline.name' = 'updating';
+SET 'dead-letters.budget.share' = '100%';
 CREATE TABLE events (
   id BIGINT, k STRING, v BIGINT, ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t - INTERVAL '1' HOUR
 ) WITH ('connector' = 'filesystem', 'path' = '../input/events.jsonl', 'format' = 'json', 'weir.rate' = '${rate}');

@@ -48,6 +48,11 @@ operators:
   - {uid: out, kind: file_sink, input: ids, path: OUT, format: csv, header: false}
 ";
 
+/// Makes a stream of [`JOB`], whose sequence has an end, so that it passes bad records.
+const ENDLESS_BRANCH: &str = "  - {uid: ticks, kind: datagen, parallelism: 1, rate: 1, schema: [n INT]}
+  - {uid: unread, kind: blackhole, input: ticks, parallelism: 1}
+";
+
 /// A cluster, and the file of the job `orders`.
 struct Site {
     cluster: Cluster,
@@ -206,7 +211,7 @@ fn script_is_upgraded_and_rolled_back_with_each_row_once() {
 
 #[test]
 fn revision_that_rejects_every_record_is_rolled_back_before_it_drops_one() {
-    let site = Site::new("orders.yaml", &JOB.replace("300 ms", "1 min"));
+    let site = Site::new("orders.yaml", &(JOB.replace("300 ms", "1 min") + ENDLESS_BRANCH));
     says(site.apply(&[], &[]), "Revision 1 runs");
     let wrong = ("columns: [id]", "columns: [\"CAST('x' || CAST(id AS STRING) AS BIGINT) AS id\"]");
     refuses(site.apply(&[wrong], &[]), "is rolled back to revision 1: 'ids': ");
@@ -262,7 +267,8 @@ fn new_cluster_does_not_start_a_job_empty_beside_its_checkpoints() {
 #[test]
 #[ignore = "make test-long"]
 fn rollback_does_not_drop_the_waiting_requests_of_an_added_webhook() {
-    let (site, silent) = (Site::new("orders.yaml", JOB), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let site = Site::new("orders.yaml", &[JOB, ENDLESS_BRANCH].concat());
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     says(site.apply(&[], &[]), "Revision 1 runs");
     site.run("suspend orders").unwrap();
     let (hook, first_bad) = (silent.local_addr().unwrap(), site.exact_rows() + 6000);

@@ -66,10 +66,9 @@ fn jobs_share_a_cluster_and_one_failing_does_not_hold_up_another() {
     std::fs::write(&file, overflow).expect("write the job");
     let output = failing.path().join("out").display().to_string();
     let failed = cluster.submit(&[file.to_str().expect("a text path"), "-p", "2"], &[("output", &output)]);
-    // Overflowing rows are bad records, not a failure: the job runs and counts them.
-    cluster.wait_for(&failed, "RUNNING");
-    succeed(cluster.client(&["cancel", &failed]));
-    cluster.wait_for(&failed, "CANCELED");
+    // Overflowing rows are bad records, and the generator has an end.
+    let info = cluster.wait_for(&failed, "State      FAILED");
+    assert!(info.contains("met a bad record"), "{info}");
     assert!(succeed(cluster.client(&["info", &running])).contains("RUNNING"));
     let list = succeed(cluster.client(&["list"]));
     assert!(list.contains(&running) && list.contains(&failed), "{list}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use weir_testkit::KafkaBroker;
 use weir_tests::crash::BrokenStore;
-use weir_tests::{Cluster, command, defining, eventually, fail, files_below, succeed};
+use weir_tests::{Cluster, DROP_BAD_RECORDS, command, defining, eventually, fail, files_below, succeed};
 
 /// Every tenth record is no JSON, and every tenth divides by zero.
 const JOB: &str = r#"
@@ -211,7 +211,7 @@ fn a11_letters_are_there_once_though_workers_die() {
         definitions.iter().map(|(name, value)| (*name, value.as_str())).collect();
     definitions.push(("rate", "1000"));
     let (job, savepoints) = (work.path("job.yaml"), work.path("savepoints"));
-    let first = cluster.submit(&[&job, "-p", "2"], &definitions);
+    let first = cluster.submit(&[&job, "-p", "2"], &[&definitions[..], &[DROP_BAD_RECORDS]].concat());
     cluster.wait_for(&first, "State      RUNNING");
     std::thread::sleep(Duration::from_millis(700));
     let said = succeed(cluster.client(&["stop", "--savepointPath", &savepoints, &first]));
@@ -306,7 +306,7 @@ fn letters_without_a_sink_outlive_their_job_and_its_coordinator() {
 "#
     );
     let (work, mut cluster) = (Workspace::new(&with_refusing_sink, 100), Cluster::start(1, 2));
-    let job = work.submit_to(&cluster, &[]);
+    let job = work.submit_to(&cluster, &[DROP_BAD_RECORDS]);
     cluster.wait_for(&job, "FINISHED");
     cluster.restart_coordinator();
     assert!(cluster.wait_for(&job, "FINISHED").contains(&format!("weir dlq list {job}")));
@@ -319,7 +319,7 @@ fn letters_without_a_sink_outlive_their_job_and_its_coordinator() {
     assert!(std::fs::read(to).expect("replayed").starts_with(b"truck 7\ntruck 17 K\xf6ln\ntruck 27\n"));
 
     let work = Workspace::new(JOB, 100);
-    let without = work.submit_to(&cluster, &[("dead-letters.keep.enabled", "false")]);
+    let without = work.submit_to(&cluster, &[DROP_BAD_RECORDS, ("dead-letters.keep.enabled", "false")]);
     cluster.wait_for(&without, "FINISHED");
     assert!(kept(&cluster, &without).is_empty());
 }

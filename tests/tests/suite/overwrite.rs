@@ -66,9 +66,10 @@ fn overwrite_is_one_commit_of_its_whole_input_or_none() {
     // A bad record would be missing, so it fails the job unless that has a budget of its own.
     let lossy = "INSERT OVERWRITE t PARTITION (d = '2026-03-01')
                  SELECT CAST('x' || CAST(n AS STRING) AS BIGINT) FROM t";
-    fail(command(&["sql", "-e", &script(&table, lossy)]));
+    let said = fail(command(&["sql", "-e", &script(&table, lossy)]));
+    assert!(said.contains("bad-record-expression"), "{said}");
     assert_eq!(sums(), "2026-03-01|1|3000");
-    run(&format!("SET 'dead-letters.budget.share' = 'none'; {lossy}"));
+    run(&format!("SET 'dead-letters.budget.share' = '100%'; {lossy}"));
     assert_eq!(sums(), "");
 
     let endless = lake.path().join("endless.yaml");

@@ -283,6 +283,7 @@ fn function_that_fails_only_sometimes_leaves_the_totals_right() {
     project.write("mine.py", &format!("{FUNCTIONS}{flaky}"));
     let script = "
         SET 'parallelism.default' = '2'; SET 'execution.batch.target-rows' = '1';
+        SET 'dead-letters.budget.share' = '100%';
         CREATE FUNCTION flaky AS 'mine.flaky' LANGUAGE PYTHON;
         CREATE TABLE s (id INT, n BIGINT)
         WITH ('connector' = 'filesystem', 'path' = '@DIR@/in.jsonl', 'format' = 'debezium-json');
@@ -305,14 +306,16 @@ fn instant_comes_back_from_a_function_that_takes_local_times() {
 }
 
 #[test]
-fn job_whose_function_or_expression_fails_for_every_row_finishes_and_says_so() {
+fn job_whose_function_or_expression_fails_for_every_row_finishes_only_with_a_budget() {
     let project = Project::new(&"{\"n\": 0}\n".repeat(11));
-    for value in ["share(n)", "1 / n"] {
+    for (value, code) in [("share(n)", "bad-record-python"), ("1 / n", "bad-record-expression")] {
         let script = format!(
             "{TABLES} CREATE FUNCTION share AS 'mine.share' LANGUAGE PYTHON;
              INSERT INTO results SELECT CAST({value} AS STRING) FROM numbers;"
         );
-        let output = run(project.sql(command(&["sql"]), &script));
+        let said = fail(project.sql(command(&["sql"]), &script));
+        assert!(said.contains(code) && said.contains("met a bad record"), "{value}: {said}");
+        let output = run(project.sql(command(&["sql", "-D", "dead-letters.budget.share=100%"]), &script));
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success() && said.contains("11 bad"), "{value}: {said}");
     }

@@ -197,7 +197,8 @@ async fn clock_is_named_and_hides_no_row_that_a_sink_loses() {
 async fn follower_of_a_table_ends_at_its_present_version() {
     let stage = Stage::new().await;
     let sink = "{uid: out, kind: delta_sink, input: rows, table_path: 'DIR/lake'}";
-    let append = stage.job(&[&ROWS.replace("watch: 1 s,", ""), sink]);
+    let mut append = stage.job(&[&ROWS.replace("watch: 1 s,", ""), sink]);
+    append.config.insert("dead-letters.budget.share".to_owned(), "100%".into());
     stage.finish(&append).await;
     for (start, verdict) in [("0", "out Same 20"), ("latest", "out Same 40")] {
         let source = format!(

@@ -1,9 +1,11 @@
-//! A job that rejects every record fails, and one that drops some says so in its last line.
+//! A job that rejects every record fails, also within a budget, and one that may drop some says so in its
+//! last line.
 
 use weir_tests::{command, defining, run};
 
 const INSERT: &str = "INSERT INTO o SELECT s FROM t;";
 const BAD: &str = "one\ntwo\n";
+const DROP_ALL: &str = "SET 'dead-letters.budget.share' = '100%';";
 
 /// Whether the statements succeed over a file of these lines, and what they say on standard error.
 fn outcome(lines: &str, (columns, options): (&str, &str), statements: &str) -> (bool, String) {
@@ -29,14 +31,19 @@ fn job_that_rejects_everything_fails_with_the_first_reason() {
     let time = ", ts TIMESTAMP(3), WATERMARK FOR ts AS ts";
     let by_time = "SELECT COUNT(*) FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' DAY)
                    GROUP BY window_start, window_end;";
-    for (lines, columns, statement, first) in [
-        (BAD, "", INSERT, "in.json:1) [bad-record-json]"),
-        (&long, time, by_time, "[bad-record-time]"),
-        (&long, "", "INSERT INTO parts SELECT 1, s FROM t;", "[bad-record-partition]"),
+    for (lines, columns, statement, place, code) in [
+        (BAD, "", INSERT, "in.json:1", "bad-record-json"),
+        (&long, time, by_time, "", "bad-record-time"),
+        (&long, "", "INSERT INTO parts SELECT 1, s FROM t;", "", "bad-record-partition"),
     ] {
-        let (has_succeeded, said) = outcome(lines, (columns, ""), statement);
-        let parts = ["all-records-rejected", first, "'dead-letters.table'"];
-        assert!(!has_succeeded && parts.iter().all(|part| said.contains(part)), "{statement}: {said}");
+        for (setting, failure) in
+            [("", "met a bad record"), ("SET 'dead-letters.budget.share' = '50%';", "all-records-rejected")]
+        {
+            let script = format!("{setting} {statement}");
+            let (has_succeeded, said) = outcome(lines, (columns, ""), &script);
+            let parts = [failure, place, code, "'dead-letters.table'"];
+            assert!(!has_succeeded && parts.iter().all(|part| said.contains(part)), "{script}: {said}");
+        }
     }
 }
 
@@ -45,7 +52,7 @@ fn job_finishes_without_input_or_where_its_user_allows_bad_records() {
     for (lines, options, setting, end) in [
         ("", "", "", " 0 bad"),
         (BAD, "", "SET 'dead-letters.table' = 'letters';", " 2 bad"),
-        (BAD, "", "SET 'dead-letters.budget.share' = '100%';", "in.json:1)"),
+        (BAD, "", DROP_ALL, "in.json:1)"),
         (BAD, ", 'json.ignore-parse-errors' = 'true'", "", "in.json:1)"),
     ] {
         let (has_succeeded, said) = outcome(lines, ("", options), &format!("{setting} {INSERT}"));
@@ -57,7 +64,7 @@ fn job_finishes_without_input_or_where_its_user_allows_bad_records() {
 fn last_line_has_the_most_frequent_reason_of_dropped_records() {
     let lines = "one\n{\"s\": \"1\"}\n{\"s\": \"x\"}\n{\"s\": \"y\"}\n";
     for start in ["", "INSERT INTO o"] {
-        let statement = format!("{start} SELECT CAST(CAST(s AS INT) + 1 AS STRING) FROM t;");
+        let statement = format!("{DROP_ALL} {start} SELECT CAST(CAST(s AS INT) + 1 AS STRING) FROM t;");
         let (has_succeeded, said) = outcome(lines, ("", ""), &statement);
         let last = said.lines().last().unwrap_or_default();
         assert!(has_succeeded && last.contains("; 3 dropped, most often 2 bad-record-expression"), "{said}");
@@ -69,6 +76,8 @@ fn script_that_wants_parse_errors_to_fail_is_told_the_setting() {
     let (lines, strict) = ("{\"s\": \"1\"}\ntwo\n", ", 'json.ignore-parse-errors' = 'false'");
     let setting = "SET 'dead-letters.fail-on-first' = 'true'";
     let (has_succeeded, said) = outcome(lines, ("", strict), INSERT);
+    assert!(!has_succeeded && said.contains("met a bad record at "), "{said}");
+    let (has_succeeded, said) = outcome(lines, ("", strict), &format!("{DROP_ALL} {INSERT}"));
     assert!(has_succeeded && said.contains(setting), "{said}");
     let (has_succeeded, said) = outcome(lines, ("", strict), &format!("{setting}; {INSERT}"));
     assert!(!has_succeeded && said.contains("in.json:2, and") && !said.contains(setting), "{said}");

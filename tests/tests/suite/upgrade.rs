@@ -11,8 +11,8 @@ use std::time::Instant;
 use tempfile::TempDir;
 use weir_testkit::python::output_of;
 use weir_tests::{
-    Client, Cluster, Process, TIMEOUT, command, defining, difference, fail, files_below, golden_totals,
-    query_delta, root, succeed,
+    Client, Cluster, DROP_BAD_RECORDS, Process, TIMEOUT, command, defining, difference, fail, files_below,
+    golden_totals, query_delta, root, succeed,
 };
 
 /// The newest directory of `testdata/upgrade`.
@@ -229,8 +229,8 @@ fn start_from_manifest(directory: &Path, job: &str, parallelism: &str) {
     let from = newest.parent().expect("its directory").display().to_string();
     let run: &[&str] = if job.ends_with(".sql") { &["sql", "-f", job] } else { &["local", "run", job] };
     let command = command_in(directory, &[run, &["-s", &from, "-p", parallelism]].concat());
-    // As `scripts/record-release` names the output.
-    succeed(defining(command, &[("out", "/proc/self/cwd/out"), ("rate", "0")]));
+    // The output is named as in `scripts/record-release`. The recorded inputs have bad records.
+    succeed(defining(command, &[("out", "/proc/self/cwd/out"), ("rate", "0"), DROP_BAD_RECORDS]));
 }
 
 fn go_on_from_coordinator_directory(archives: Vec<PathBuf>) {

@@ -1,5 +1,6 @@
 -- A secret that the cluster seals. The warehouse is a directory, so no server is needed.
 SET 'execution.checkpointing.interval' = '1 s';
+SET 'dead-letters.budget.share' = '100%';
 CREATE TABLE events (id BIGINT)
   WITH ('connector' = 'filesystem', 'path' = '../input/events.jsonl', 'format' = 'json', 'weir.rate' = '1');
 CREATE TABLE ids (id BIGINT) WITH (

@@ -1,5 +1,6 @@
 -- Results that are published at each checkpoint, and totals that only the state holds until the end.
 SET 'execution.checkpointing.interval' = '1 s';
+SET 'dead-letters.budget.share' = '100%';
 CREATE TABLE events (
   id BIGINT, k STRING, v BIGINT, ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t - INTERVAL '3' SECOND
 ) WITH ('connector' = 'filesystem', 'path' = '../input/events.jsonl', 'format' = 'json', 'weir.rate' = '${rate}');

@@ -161,6 +161,7 @@ async fn same_rows_are_late_in_each_run_and_at_any_parallelism() {
     for (run, parallelism) in [(Run::Reference, 1), (Run::Disturbed, 3)] {
         let mut job = rehearsal.job(run, None).await.unwrap();
         job.config.insert("parallelism.default".to_owned(), Value::Integer(parallelism));
+        job.config.insert("dead-letters.budget.share".to_owned(), "100%".into());
         stage.finish(&job).await;
     }
     assert!(rehearsal.notes()[0].ends_with("all splits end: idle_timeout."));

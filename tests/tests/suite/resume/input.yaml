@@ -5,6 +5,8 @@ config:
   execution.checkpointing.interval: 1 s
   execution.buffer-timeout.interval: 100 ms
   restart-strategy.type: none
+  # Some operators refuse rows, such as repeats and positions without a fix.
+  dead-letters.budget.share: 100%
 operators:
   - uid: drawn
     kind: datagen

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use weir_testkit::{KafkaBroker, RedisServer, SchemaRegistry};
-use weir_tests::{command, defining, fail, files_below, run, succeed};
+use weir_tests::{DROP_BAD_RECORDS, command, defining, fail, files_below, run, succeed};
 
 fn sql(script: &str, definitions: &[(&str, &str)]) -> Command {
     defining(command(&["sql", "-e", script]), definitions)
@@ -41,7 +41,7 @@ fn partitions_are_directories_and_bytes_are_base64() {
         WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
         SELECT * FROM t; SELECT shop FROM t WHERE shop <> ''; SELECT * FROM whole WHERE n = 1;";
     let expected = ["1 /wA=", "2025-03-24 1 x'ff00' a/b", "2025-03-24 2 x'' <NULL>", "a/b"];
-    assert_eq!(rows(sql(script, &[("path", &path)])), expected);
+    assert_eq!(rows(sql(script, &[("path", &path), DROP_BAD_RECORDS])), expected);
     assert_eq!(files_below(&directory.path().join("day=2025-03-24/shop=a%2Fb")).len(), 1);
 }
 
@@ -82,7 +82,8 @@ fn geofence_gives_the_same_events_for_values_and_a_table_and_windows_follow() {
         "53 leave customer 50",
     ];
     for (stored, fences) in [("unread", "listed"), ("stored", "stored")] {
-        let found = rows(sql(script, &[("path", &path), ("stored", stored), ("fences", fences)]));
+        let definitions = [("path", path.as_str()), ("stored", stored), ("fences", fences), DROP_BAD_RECORDS];
+        let found = rows(sql(script, &definitions));
         assert_eq!(found, [&events[..], &["from 0 2", "from 30 3"]].concat(), "{fences}");
     }
 }
@@ -314,8 +315,10 @@ fn null_for_a_column_that_is_not_null_is_a_bad_record() {
     let script = "
         CREATE TABLE t (n INT NOT NULL) WITH ('connector' = 'print');
         INSERT INTO t VALUES (1), (NULL);";
+    let said = fail(sql(script, &[]));
+    assert!(said.contains("met a bad record"), "{said}");
     for (enforcer, bad) in [("ERROR", " 1 bad"), ("DROP", " 0 bad")] {
-        let output = run(sql(script, &[("table.exec.sink.not-null-enforcer", enforcer)]));
+        let output = run(sql(script, &[("table.exec.sink.not-null-enforcer", enforcer), DROP_BAD_RECORDS]));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.stdout == b"+I[1]\n" && said.contains(bad), "{output:?}");
     }
@@ -329,7 +332,8 @@ fn lengths_of_columns_are_enforced_on_request() {
           ('äöü', NULL, NULL, NULL), (NULL, 'c', NULL, NULL), (NULL, NULL, x'010203', NULL),
           (NULL, NULL, NULL, x'01');";
     let printed = |enforcer: &str| {
-        let output = run(sql(script, &[("table.exec.sink.type-length-enforcer", enforcer)]));
+        let output =
+            run(sql(script, &[("table.exec.sink.type-length-enforcer", enforcer), DROP_BAD_RECORDS]));
         String::from_utf8_lossy(&output.stdout).replace("null", "").replace(", ", ",").replace('\n', "")
     };
     let fitting = "+I[é,üb,01,0102]+I[,,,]";
@@ -733,7 +737,7 @@ async fn versions_have_the_time_of_their_database_and_topics_are_chosen_by_a_reg
          SELECT s, SECOND(c.t), SECOND(seen), db
          FROM tx JOIN cards FOR SYSTEM_TIME AS OF tx.t AS c ON tx.k = c.k;"
     );
-    let with = |format, topics| sql(&script, &[("format", format), ("topics", topics)]);
+    let with = |format, topics| sql(&script, &[("format", format), ("topics", topics), DROP_BAD_RECORDS]);
     assert_eq!(rows(with("debezium-json", "tx-[0-9]+|old")), ["2 1 9 a\"b", "6 5 <NULL> <NULL>"]);
     assert!(fail(with("debezium-json", "tx)(")).contains("unopened group"));
     assert!(fail(with("json", "old")).contains("there is no metadata 'value.source.database'"));
