@@ -8,6 +8,8 @@ mod statement;
 
 use anyhow::{Context, bail};
 use weir_graph::SubmittedOperator;
+use weir_graph::bad_records::SHARE_OF_REPLAYS;
+use weir_graph::config::BUDGET_SHARE;
 use weir_graph::time_zone::TimeZone;
 use weir_sql::{Column, PreparedJob, ResultStream, Step};
 
@@ -22,7 +24,9 @@ use crate::output::{line, number, warning};
 use crate::progress::dropped;
 
 /// What a comparison sets whatever its script says: no row is late, and no key expires before its match.
-const SETTINGS: [(&str, &str); 2] = [("execution.runtime-mode", "batch"), ("table.exec.state.ttl", "0")];
+/// A bad record does not fail the job, since the verdict says that the comparison is incomplete.
+const SETTINGS: [(&str, &str); 3] =
+    [("execution.runtime-mode", "batch"), ("table.exec.state.ttl", "0"), (BUDGET_SHARE, SHARE_OF_REPLAYS)];
 /// The uid of the operator that holds the result back until it is final. Those of the planner have a hyphen.
 const FINAL_UID: &str = "final";
 

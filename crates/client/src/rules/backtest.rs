@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use weir_core::{Settings, Value};
+use weir_graph::bad_records::SHARE_OF_REPLAYS;
+use weir_graph::config::BUDGET_SHARE;
 use weir_graph::rules::{Mode, Rule, RuleBook};
 use weir_graph::{Catalog, SubmittedJob, SubmittedOperator};
 
@@ -73,9 +75,11 @@ pub fn backtest_job(
         settings: [("path".to_owned(), Value::from(path.as_str()))].into(),
         ..sink("shadow", "file_sink", format!("{uid}.shadow"))
     }));
-    // No checkpoints, least of all in the directory of the job, and no error budget.
+    // No checkpoints, least of all in the directory of the job, and not its error budget.
     let mut config = original.job.config.clone();
     config.retain(|key, _| key.starts_with("pipeline.") || key.starts_with("parallelism."));
+    // The history has the bad records that the job has passed, and the report counts them.
+    config.insert(BUDGET_SHARE.to_owned(), SHARE_OF_REPLAYS.into());
     Ok(SubmittedJob { name: "backtest".to_owned(), config, operators })
 }
 
