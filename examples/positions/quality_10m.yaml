@@ -58,3 +58,6 @@ operators:
   - uid: good               # reports that were not diverted, with a column failed_rules
     kind: blackhole
     input: checked
+  - uid: diverted           # if nothing took them, the first would fail the job
+    kind: blackhole
+    input: checked.dead_letter

@@ -7,6 +7,8 @@ parameters:
   speedup: 0            # event time per wall time; 0 = as fast as possible
   depots: null          # a file or directory with one fence per line, such as depots.jsonl
   output: null          # directory for the results
+# Without a sink for the malformed reports, the first of them would fail the job.
+dead_letters: {kind: file_sink, path: "${output}/broken.csv", format: csv}
 operators:
   - {uid: fleet, kind: fleet, seed: "${seed}", trucks: "${trucks}", duration: "${duration}", speedup: "${speedup}"}
   # Reports from dead zones come less than ten minutes late.

@@ -59,6 +59,11 @@ WITH ('connector' = 'filesystem', 'path' = '${output}/stops.csv', 'format' = 'cs
 -- What a system that takes nothing back would be told.
 CREATE TABLE first_trips WITH ('path' = '${output}/first-trips.csv', 'weir.sink.results' = 'first') LIKE trips;
 
+-- Without a table for the malformed reports, the first of them would fail the job.
+CREATE TABLE broken (code STRING, message STRING, original STRING)
+WITH ('connector' = 'filesystem', 'path' = '${output}/broken.csv', 'format' = 'csv');
+SET 'dead-letters.table' = 'broken';
+
 -- The web UI shows the corrections as they happen.
 CREATE TABLE shown_trips (truck_id STRING, started_at TIMESTAMP_LTZ(3), ended_at TIMESTAMP_LTZ(3), km BIGINT,
                           PRIMARY KEY (truck_id, started_at) NOT ENFORCED)
