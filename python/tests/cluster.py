@@ -28,9 +28,9 @@ Path("in/1.csv").write_text("1\n2\n3\n")
 Path("doubling.py").write_text("from weir import udf\n@udf\ndef twice(n: int) -> int: return 2 * n\n")
 
 
-def submit(client, out, *, watch="", **options):
+def submit(client, out, *, watch="", config=None, **options):
     parameters = {"code": "doubling.py", "here": os.getcwd(), "out": out, "python.executable": sys.executable}
-    parameters |= {"pipeline.name": out, "execution.checkpointing.interval": "200 ms"}
+    parameters |= {"pipeline.name": out, "execution.checkpointing.interval": "200 ms"} | (config or {})
     (job_id,) = client.submit_sql(SCRIPT.replace("WATCH", watch), parameters, **options).job_ids
     return job_id
 
@@ -60,8 +60,10 @@ with Client(coordinators, tls_ca=ca, token=token, retry_seconds=120) as client:
     check.assertIsNone(finished.left_out)
 
     Path("in/bad.csv").write_text("five\n")
+    with check.assertRaisesRegex(JobFailed, "met a bad record at .*bad.csv:1"):
+        client.wait(submit(client, "strict"))
     with check.assertLogs("weir.client", "WARNING") as logged:
-        client.wait(submit(client, "incomplete"))
+        client.wait(submit(client, "incomplete", config={"dead-letters.budget.share": "100%"}))
     check.assertIn("0 late and 1 bad records, most often 1 bad-record-csv", logged.output[0])
     Path("in/bad.csv").unlink()
 

@@ -112,7 +112,7 @@ describe("pages", () => {
     const wrong = { ...rows, watch: undefined, schema: ["text INT"] };
     const failed = await cluster.run(JSON.stringify({ name: "nothing-fits", operators: [wrong, { uid: "out", kind: "blackhole", input: "rows" }] }));
     await open(`/jobs/${failed}`);
-    await see("Gave up after all-records-rejected");
+    await see("Gave up after bad-record-csv");
     await check("failed");
     await open(`/jobs/${failed}/dead-letters`);
     await page.getByRole("region", { name: "Dead letters", exact: true }).getByText("rows.csv:2").click();
@@ -187,7 +187,7 @@ describe("pages", () => {
     await page.getByLabel("Examples").selectOption("Trucks on a map");
     await press("Run");
     await see("A job was started");
-    await type("SELECT SUM(CAST(amount AS INT)) FROM (VALUES ('10'), ('<img src=x>'), ('30')) AS payments (amount);");
+    await type("SET 'dead-letters.budget.share' = '100%';\nSELECT SUM(CAST(amount AS INT)) FROM (VALUES ('10'), ('<img src=x>'), ('30')) AS payments (amount);");
     await press("Run");
     await page.getByText("Incomplete", { exact: true }).waitFor();
     await see(/leaves out 1 bad record.*<img src=x>/);

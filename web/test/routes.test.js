@@ -267,7 +267,7 @@ describe("routes", () => {
     await cluster.until(jobID, ({ summary }) => summary.state === "CANCELED");
   });
 
-  it("says what a result leaves out, and fails the bounded query of a client that cannot show that", async () => {
+  it("says what a result leaves out, and fails a bounded query that does not allow bad records", async () => {
     writeFileSync(join(files, "payments.json"), '{"n": 10}\nno payment\n{"n": 30}\n');
     const sum = (options = "") => `CREATE TABLE p (n INT) WITH ('connector' = 'filesystem', 'path' = '${files}/payments.json', 'format' = 'json' ${options}); SELECT SUM(n) FROM p`;
     const lastPage = async (uri, isEnough = () => false) => {
@@ -279,7 +279,8 @@ describe("routes", () => {
       const session = `/v2/sessions/${(await cluster.json("POST", "/v2/sessions", {})).sessionHandle}`;
       return `${session}/operations/${(await cluster.json("POST", `${session}/statements`, { statement })).operationHandle}/result/0`;
     };
-    const { leftOut, jobID } = await lastPage(await ofEditor(sum()));
+    const withBudget = `SET 'dead-letters.budget.share' = '100%'; ${sum()}`;
+    const { leftOut, jobID } = await lastPage(await ofEditor(withBudget));
     assert.deepEqual([leftOut.badRecords, leftOut.lateRecords], [1, 0]);
     assert.deepEqual((await cluster.json("GET", `/api/jobs/${jobID}/dead-letters`)).letters.map(({ original }) => original), ["no payment"]);
     cluster.token = tokens.viewer;
@@ -294,8 +295,10 @@ describe("routes", () => {
       assert.match(page.leftOut.reason, /payments.json:2/);
       await cluster.json("DELETE", running.split("/operations/")[0]);
     }
-    assert.match((await lastPage(await ofSession(sum()))).errors[0], /incomplete.*payments.json:2/);
-    for (const lenient of [sum(", 'json.ignore-parse-errors' = 'true'"), `SET 'dead-letters.budget.share' = '100%'; ${sum()}`]) {
+    for (const start of [ofEditor, ofSession]) {
+      assert.match((await lastPage(await start(sum()))).errors[0], /met a bad record at .*payments.json:2.*\[bad-record-json\]/);
+    }
+    for (const lenient of [sum(", 'json.ignore-parse-errors' = 'true'"), withBudget]) {
       assert.equal((await lastPage(await ofSession(lenient))).leftOut.badRecords, 1);
     }
   });
@@ -308,7 +311,7 @@ describe("routes", () => {
     const warnings = async () => rows(await execute("-- anything lost?\nshow warnings;\n"));
     const table = (name, option) => `CREATE TABLE ${name} (n INT) WITH ('connector' = 'filesystem', 'path' = '${files}/tolls.json', 'format' = 'json', ${option});`;
     await execute(`${table("once", "'json.ignore-parse-errors' = 'false'")} ${table("endless", "'source.monitor-interval' = '1 s'")}
-      CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole')`);
+      CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole'); SET 'dead-letters.budget.share' = '100%'`);
     assert.deepEqual(await warnings(), []);
     const leftOut = /^1 bad and 0 late records.*tolls.json:2/;
     for (const statement of ["INSERT INTO nowhere SELECT n FROM once", "SELECT n FROM endless WHERE n < 0"]) {
@@ -326,7 +329,7 @@ describe("routes", () => {
     };
     const page = await cluster.json("GET", `${await awaited("INSERT INTO nowhere SELECT n FROM once", "FINISHED")}/result/0`);
     assert.deepEqual([page.results.data[0].fields, page.leftOut.badRecords], [[page.jobID], 1]);
-    await awaited("SET 'dead-letters.fail-on-first' = 'true'; INSERT INTO nowhere SELECT n FROM once", "ERROR");
+    await awaited("RESET 'dead-letters.budget.share'; INSERT INTO nowhere SELECT n FROM once", "ERROR");
     await cluster.json("DELETE", session);
   });
 

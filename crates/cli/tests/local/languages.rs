@@ -91,6 +91,22 @@ fn dead_letters_of_a_script_are_found_in_its_table() {
 }
 
 #[test]
+fn bad_record_fails_a_job_that_ends_unless_it_has_a_budget() {
+    for command in ["local run job.yaml -D to=out.json", "sql -f job.sql -D to=out.json"] {
+        let project = Project::new();
+        project.write("in.json", "{\"n\":7}\n{\"n\":\"many\"}\n");
+        let out = || std::fs::read_to_string(project.0.path().join("out.json")).unwrap_or_default();
+        let failure = project.weir(command, false);
+        for part in ["bad-record-json", "in.json:2", "'dead-letters.budget.share' = '100%'"] {
+            assert!(failure.contains(part), "{part} is not in:\n{failure}");
+        }
+        assert_eq!(out(), "");
+        project.weir(&format!("{command} -D dead-letters.budget.share=100%"), true);
+        assert_eq!(out(), "{\"n\":7}\n");
+    }
+}
+
+#[test]
 fn dlq_takes_a_dash_for_standard_input() {
     let refusal = Project::new().weir("dlq list -", false);
     assert!(refusal.contains("standard input: is empty"), "{refusal}");

@@ -49,7 +49,7 @@ fn stray_cell_beyond_the_sample_costs_its_row_only_in_a_column_that_needs_its_ty
     let (rows, errors) = run(&file, "WITH t (s) AS (SELECT n FROM 'a.csv') SELECT MAX(s) AS top FROM t");
     assert_eq!(rows, ["top", "10"], "{errors}");
     assert!(!errors.contains("sample"), "{errors}");
-    let (_, errors) = run(&file, "SELECT MAX(m) FROM 'a.csv'");
+    let (_, errors) = run(&file, "SET 'dead-letters.budget.share' = '100%'; SELECT MAX(m) FROM 'a.csv'");
     for part in ["line 113: column 'm'", "'pending'", "as STRING", "SHOW CREATE TABLE 'a.csv'"] {
         assert!(errors.contains(part), "{part} is not in:\n{errors}");
     }
