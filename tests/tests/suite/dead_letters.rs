@@ -1,5 +1,6 @@
 //! Dead letters from the job to the replay: one sink takes those of all operators, once each, whatever dies;
-//! a budget fails the job; `weir dlq` lists them and has their records processed again.
+//! a budget fails the job, and so does a record that nothing takes if the job ends; `weir dlq` lists them and
+//! has their records processed again.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
@@ -370,4 +371,81 @@ operators:
         !info.contains("exchange-lost")
     });
     assert!(was_first, "each job was restarted for a lost connection");
+}
+
+/// A script that sums a hundred orders into `out/totals.csv`. The amount in line 41 is no number.
+fn total_of_orders(work: &Workspace, last_lines: &str, options: &str) -> std::process::Command {
+    let order = |line| format!("{{\"amount\":{}}}\n", if line == 41 { "\"12,50\"" } else { "12.5" });
+    let orders: String = (1..=100).map(order).collect();
+    std::fs::write(work.path("input.jsonl"), orders + last_lines).expect("write the input");
+    std::fs::create_dir_all(work.path("out")).expect("a directory for the results");
+    let (input, output) = (work.path("input.jsonl"), work.path("out"));
+    let script = format!(
+        "CREATE TABLE orders (amount DECIMAL(10, 2))
+         WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'json' {options});
+         CREATE TABLE totals (n BIGINT, total DECIMAL(38, 2))
+         WITH ('connector' = 'filesystem', 'path' = '{output}/totals.csv', 'format' = 'csv');
+         CREATE TABLE letters (code STRING, original STRING)
+         WITH ('connector' = 'filesystem', 'path' = '{output}/dead/letters.jsonl', 'format' = 'json');
+         INSERT INTO totals SELECT COUNT(*), SUM(amount) FROM orders;"
+    );
+    command(&["sql", "-e", &script])
+}
+
+fn published_total(work: &Workspace) -> String {
+    std::fs::read_to_string(work.path("out/totals.csv")).expect("the total is published")
+}
+
+#[test]
+fn total_with_a_bad_amount_fails_and_each_remedy_sums_the_others() {
+    let work = Workspace::new("", 0);
+    let said = fail(total_of_orders(&work, "", ""));
+    let remedies = ["'dead-letters.table'", "'dead-letters.budget.share' = '100%'"];
+    for part in
+        ["bad-record-json", "met a bad record at ", "input.jsonl:41", "'amount'"].iter().chain(&remedies)
+    {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    assert!(files_below(Path::new(&work.path("out"))).is_empty());
+
+    succeed(defining(total_of_orders(&work, "", ""), &[("dead-letters.table", "letters")]));
+    assert_eq!(published_total(&work), "99,1237.50\n");
+    let letter = serde_json::json!({"code": "bad-record-json", "original": r#"{"amount":"12,50"}"#});
+    assert_eq!(work.all_letters(), [letter]);
+
+    let work = Workspace::new("", 0);
+    succeed(defining(total_of_orders(&work, "", ""), &[DROP_BAD_RECORDS]));
+    assert_eq!(published_total(&work), "99,1237.50\n");
+}
+
+#[test]
+fn source_that_ignores_parse_errors_nulls_a_bad_amount_and_skips_a_bad_line() {
+    let work = Workspace::new("", 0);
+    succeed(total_of_orders(&work, "no order\n", ", 'json.ignore-parse-errors' = 'true'"));
+    assert_eq!(published_total(&work), "100,1237.50\n");
+}
+
+#[test]
+fn row_that_a_sink_refuses_fails_a_job_that_ends_without_a_restart_and_is_kept() {
+    let partitioned = r#"
+name: trucks
+parameters: {input: null, output: null}
+config: {parallelism.default: 1}
+operators:
+  - {uid: in, kind: file_source, path: "${input}", format: json, schema: [n BIGINT, ms BIGINT]}
+  - {uid: named, kind: project, input: in, columns: [n, "CASE n WHEN 3 THEN 'LONG' ELSE 'x' END AS name"]}
+  - {uid: out, kind: file_sink, input: named, path: "${output}", format: json, partition_by: name}
+"#;
+    let work = Workspace::new(&partitioned.replace("LONG", &"x".repeat(300)), 6);
+    let cluster = Cluster::start(1, 1);
+    let job = work.submit_to(&cluster, &[]);
+    let info = cluster.wait_for(&job, "State      FAILED");
+    for part in ["bad-record-partition", "'out' met a bad record", "'dead_letters'"] {
+        assert!(info.contains(part), "{part}: {info}");
+    }
+    assert!(!info.contains("Restarts"), "{info}");
+    assert_eq!(kept(&cluster, &job), ["1 bad-record-partition"]);
+    let is_hidden =
+        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
+    assert!(files_below(Path::new(&work.path("out"))).iter().all(|path| is_hidden(path)));
 }
