@@ -56,6 +56,14 @@ pub(crate) fn decimal(text: &str, precision: u8, scale: i8) -> Option<i128> {
     (value < limit).then_some(if is_negative { -value } else { value })
 }
 
+/// As [`decimal`], but `None` also if a digit would be lost.
+pub(crate) fn exact_decimal(text: &str, precision: u8, scale: i8) -> Option<i128> {
+    let Parts { whole, fraction, power, .. } = parts(text)?;
+    let kept = i64::try_from(whole.len()).ok()? + i64::from(power) + i64::from(scale);
+    let mut lost = whole.iter().chain(fraction).skip(usize::try_from(kept).unwrap_or(0));
+    if lost.any(|digit| *digit != b'0') { None } else { decimal(text, precision, scale) }
+}
+
 /// The same number as `decimal` gives for the shortest text of `number`, without writing the text.
 ///
 /// Multiplying is inexact, and the shortest text differs from the number by up to half of its last bit. Both

@@ -40,7 +40,7 @@ pub(crate) use aggregate::{carried_arguments, is_aggregate_among};
 pub(crate) use cast::without_hidden_digits;
 pub use cast::{assign, cast, common_type, null};
 pub use collection::field;
-pub(crate) use compare::type_of_text_beside;
+pub(crate) use compare::text_beside_number;
 pub use construct::{condition, lower};
 pub(crate) use function::{converted, declared};
 pub use function::{function_names, function_names_with};

@@ -37,6 +37,7 @@ pub(super) const KERNELS: &[Kernel] = &[
         let values = call.column(0)?;
         parts::whole_or_null(&values, cast(&values, &call.gives, Unreadable::IsNull)?)
     }),
+    Kernel("sql_exact_decimal", &[Text, Text], Gives::Named, Nulls::Strict, exact_decimal),
     Kernel("sql_fit_bytes", &[Any, Long, Long], Gives::First, Nulls::Strict, fit_bytes),
     // The text of a decimal with at most so many places.
     Kernel("sql_keep_places", &[Text, Long], Gives::Text, Nulls::Strict, |call| {
@@ -103,6 +104,23 @@ fn cast(values: &ArrayRef, to: &DataType, unreadable: Unreadable) -> Result<Arra
         }
         _ => Ok(CastTo::new(to.clone(), true).cast(values)?),
     }
+}
+
+/// `sql_exact_decimal(text, 'DECIMAL(38,18)')` reads a text for a comparison, which rounding could falsify.
+fn exact_decimal(call: &Call) -> Result<ArrayRef> {
+    let DataType::Decimal128(precision, scale) = call.gives else {
+        return datafusion_common::exec_err!("expected the name of a DECIMAL");
+    };
+    let texts = call.text(0);
+    call.give::<Decimal128Type>(|row| {
+        number_text::exact_decimal(texts.at(row), precision, scale).map(Some).ok_or_else(|| {
+            let text: String = texts.at(row).chars().take(100).collect();
+            format!(
+                "cannot compare '{text}' with a number: it is no DECIMAL({precision}, {scale}); write \
+                 TRY_CAST(... AS DOUBLE)"
+            )
+        })
+    })
 }
 
 /// `sql_fit_bytes(bytes, least length, greatest length)` cuts them, or fills them with zeros.

@@ -19,9 +19,8 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_add_months", &[Moment, Long], Gives::First, Nulls::Strict, |call| {
         pairs(call, calendar::add_months)
     }),
-    // As in Flink, only the whole milliseconds of both times count.
     Kernel("sql_micros_between", &[Moment, Moment], Gives::Long, Nulls::Strict, |call| {
-        pairs(call, |from, to| (to.div_euclid(1_000) - from.div_euclid(1_000)).checked_mul(1_000))
+        pairs(call, |from, to| to.checked_sub(from))
     }),
     Kernel("sql_months_between", &[Moment, Moment], Gives::Long, Nulls::Strict, |call| {
         pairs(call, calendar::months_between)

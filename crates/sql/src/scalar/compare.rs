@@ -37,12 +37,17 @@ pub(super) fn alike(values: Vec<Scalar>, zone: &str) -> Result<Vec<Scalar>> {
     Ok(if common == SqlType::Null { vec![cast::null(&SqlType::Boolean); values.len()] } else { values })
 }
 
-/// The type to which a computed text is cast for a comparison with a number: as in Flink that of the number,
-/// with room for any `BIGINT`.
-pub(crate) fn type_of_text_beside(number: &SqlType) -> SqlType {
-    let keeps_scale =
-        |wider: &SqlType| wider.exact_digits().map(|of| of.1) == number.exact_digits().map(|of| of.1);
-    common_type(number, &SqlType::BigInt).filter(keeps_scale).unwrap_or(number.clone())
+/// A computed text as a number that can be compared with one of this type, which can be cast to the type of
+/// the result. Beside an exact number the text keeps its value, or its row is a bad record.
+pub(crate) fn text_beside_number(text: Scalar, number: &SqlType, zone: &str) -> Result<Scalar> {
+    /// The places that leave room for any `BIGINT`.
+    const PLACES: u8 = 18;
+    let Some((precision, scale)) = number.exact_digits() else {
+        return cast::cast(text, &common_type(number, &SqlType::BigInt).unwrap_or(SqlType::Double), zone);
+    };
+    let to = SqlType::Decimal(38, PLACES.clamp(scale, scale + (38 - precision)));
+    let name = write::type_name(&to);
+    Ok(write::call("sql_exact_decimal", &[&text, &name], to))
 }
 
 /// A text beside a time or a number is one. A text in quotes beside a truth is one.
@@ -57,7 +62,7 @@ fn text_as(value: Scalar, other: &SqlType, zone: &str) -> Result<Scalar> {
             return literal::number(text.trim())
                 .or_else(|_| refuse(format!("'{text}' is compared with a number")));
         }
-        (_, None) if other.is_numeric() => type_of_text_beside(other),
+        (_, None) if other.is_numeric() => return text_beside_number(value, other, zone),
         _ => return Ok(value),
     };
     let is_literal = value.as_string().is_some();

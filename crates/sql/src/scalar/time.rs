@@ -135,15 +135,18 @@ fn extract(field: &str, value: &Scalar, zone: &str) -> Result<Scalar> {
 
 fn round(call: Call<'_>) -> Result<Scalar> {
     let of = &call.arguments[0].sql_type;
-    let unit = string(unit_of(&word(&call, 1), of, "")?);
+    let name = unit_of(&word(&call, 1), of, "")?;
     let function = if call.name == "FLOOR" { "sql_floor" } else { "sql_ceil" };
     let time = wall(call.arguments[0].clone(), call.zone);
     let rounded = if *of == SqlType::Date { SqlType::Timestamp(0) } else { time.sql_type.clone() };
-    let rounded = write::call(function, &[&time, &unit], rounded);
+    let rounded = write::call(function, &[&time, &string(name)], rounded);
     if time.pieces == call.arguments[0].pieces {
         return cast::cast(rounded, of, call.zone);
     }
-    // As in Flink, an instant keeps its offset, also if the clocks were changed on the way.
+    if CALENDAR_UNITS.split_whitespace().any(|of| of == name) {
+        return Ok(instant(rounded, call.zone));
+    }
+    // The end of summer time repeats an hour. Keeping the offset tells the two apart.
     Ok(fill("sql_shift({}, sql_micros_between({}, {}))", &[&rounded, &time, &call.arguments[0]], of.clone()))
 }
 
@@ -170,12 +173,11 @@ fn add(call: Call<'_>) -> Result<Scalar> {
 fn difference(mut call: Call<'_>) -> Result<Scalar> {
     let (kind, length) = literal::unit(&word(&call, 0))?;
     let between = interval::between(call.arguments.split_off(1), kind.clone(), call.zone)?;
-    // As in Flink, shorter units count whole seconds.
-    let scale = match (kind, length) {
-        (SqlType::IntervalDayTime, ..1_000_000) => format!("1000000 * {}", 1_000_000 / length),
-        _ => length.to_string(),
-    };
-    let count = fill(&format!("({{}} / {scale})"), &[&between], SqlType::BigInt);
+    let count = fill(&format!("({{}} / {length})"), &[&between], SqlType::BigInt);
+    // An `INT` holds only 25 days of milliseconds, and 36 minutes of microseconds.
+    if kind == SqlType::IntervalDayTime && length < 1_000_000 {
+        return Ok(count);
+    }
     cast::cast(count, &SqlType::Int, call.zone)
 }
 

@@ -200,23 +200,24 @@ pub(super) fn key_values(
     keeps_right: bool,
     zone: &str,
 ) -> Option<[Scalar; 2]> {
-    let common = match (&left.sql_type, &right.sql_type) {
+    let read = |text: &Scalar, number: &SqlType| scalar::text_beside_number(text.clone(), number, zone).ok();
+    let (left, right) = match (&left.sql_type, &right.sql_type) {
         // Several texts spell one number, so a number cannot be looked up among texts.
         (number, SqlType::String) if number.is_numeric() && keeps_right => return None,
-        (SqlType::String, number) | (number, SqlType::String) if number.is_numeric() => {
-            scalar::type_of_text_beside(number)
-        }
-        (left, right) => scalar::common_type(left, right)?,
+        (number, SqlType::String) if number.is_numeric() => (left.clone(), read(right, number)?),
+        (SqlType::String, number) if number.is_numeric() => (read(left, number)?, right.clone()),
+        _ => (left.clone(), right.clone()),
     };
+    let common = scalar::common_type(&left.sql_type, &right.sql_type)?;
     if common == SqlType::Null || common.is_nested() {
         return None;
     }
     let cast = |value: &Scalar| scalar::cast(value.clone(), &common, zone).ok();
-    let mut values = [cast(left)?, cast(right)?];
+    let mut values = [cast(&left)?, cast(&right)?];
     if keeps_right && values[1].as_column().is_none() {
         // Versions are kept by the column as it is. A left value that its type cannot hold has no partner.
         let sql = format!("CASE WHEN TRY_CAST(_0 AS {0}) = _0 THEN TRY_CAST(_0 AS {0}) END", right.sql_type);
-        values = [formula(&sql, &[left], zone).ok()?, right.clone()];
+        values = [formula(&sql, &[&left], zone).ok()?, right];
     }
     Some(values)
 }
