@@ -27,9 +27,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_CHECKPOINTS: &str = "the job takes no checkpoints, so nobody sees this output before the job ends: \
                               set execution.checkpointing.interval";
 
-const NO_WITHIN: &str = "this pattern has no 'within': a partial match is kept until its key has had no row \
-                         for 30 d, and a key that keeps too many rows fails the job; set 'within', or \
-                         'state_ttl' if that is meant";
+const NO_WITHIN: &str = "this pattern has neither WITHIN nor a TTL: a partial match is kept for ever, and a \
+                         key that keeps too many rows fails the job; add WITHIN or SET \
+                         'table.exec.state.ttl' ('within' or 'state_ttl' in a job file)";
 
 /// The risk of an operator whose state nobody has given a bound.
 fn risk_of(operator: &PlannedOperator) -> Option<Problem> {
@@ -168,6 +168,5 @@ mod tests {
         };
         let cases = [("pattern", "rows"), ("pattern", "within"), ("pattern", "state_ttl"), ("over", "emit")];
         assert_eq!(cases.map(is_risky), [true, false, false, false]);
-        assert_eq!(weir_graph::pattern::STATE_TTL_DEFAULT_US, 30 * 86_400_000_000, "the text says so");
     }
 }

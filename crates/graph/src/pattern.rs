@@ -26,8 +26,6 @@ pub const MATCH_ID: &str = "match_id";
 /// Column that says whether the watermark has confirmed a match.
 pub const IS_FINAL: &str = "is_final";
 
-/// The pause after which a key is forgotten, unless a job says otherwise: 30 days.
-pub const STATE_TTL_DEFAULT_US: i64 = 30 * 86_400_000_000;
 const OPEN_MATCHES_DEFAULT: i64 = 100_000;
 const KEPT_ROWS_DEFAULT: i64 = 1_000_000;
 
@@ -57,8 +55,8 @@ pub struct Pattern {
     pub skip: Skip,
     /// The last row of a match is less than this after its first.
     pub within: Option<i64>,
-    /// A key that has no row for this long begins anew.
-    pub state_ttl: i64,
+    /// A key that has no row for this long begins anew; `None` is never.
+    pub state_ttl: Option<i64>,
     /// Which of several matches with the same first row counts.
     pub preference: Preference,
     /// Whether partial matches that run out of time give rows.
@@ -133,7 +131,7 @@ impl Pattern {
             },
             skip: Skip::PastLastRow,
             within,
-            state_ttl: state_ttl.unwrap_or(STATE_TTL_DEFAULT_US).max(within.unwrap_or(1)),
+            state_ttl: state_ttl.map(|ttl| ttl.max(within.unwrap_or(1))),
             preference: match settings.choice("preference", &["standard", "flink"]) {
                 Some("flink") => Preference::Flink,
                 _ => Preference::Standard,
@@ -153,6 +151,21 @@ impl Pattern {
         }
         pattern.check_combinations(settings);
         pattern
+    }
+
+    /// When a key whose newest row has this time begins anew. Without a TTL that is the end of the input.
+    #[inline]
+    pub fn expires_at(&self, newest: i64) -> i64 {
+        self.state_ttl.map_or(i64::MAX, |ttl| newest.saturating_add(ttl))
+    }
+
+    /// Whether time ends all state of a key. `within` does not end what outlasts a match.
+    pub(crate) fn has_bounded_state(&self) -> bool {
+        let expressions = self.conditions.iter().flatten().chain(&self.measures);
+        let mut written = expressions.flat_map(|expression| words::split(expression));
+        let outlasts_matches =
+            !self.partition.is_empty() && written.any(|word| word.is("prev") || word.is("match_number"));
+        self.state_ttl.is_some() || (self.within.is_some() && !outlasts_matches)
     }
 
     /// All variables.

@@ -266,7 +266,8 @@ fn bound(step: &Step<'_>, finite: &[bool], lifetime: Option<i64>, catalog: &dyn 
         Kind::Over(_) | Kind::NewestRows(_) | Kind::FinalRows(_) | Kind::LastRows(_) => {
             Bound::Missing(Growth::ResultRows)
         }
-        Kind::Pattern(_) => Bound::Ttl,
+        Kind::Pattern(pattern) if pattern.has_bounded_state() => Bound::Ttl,
+        Kind::Pattern(_) => Bound::Missing(Growth::NoTtl),
         // Only its author knows whether its timers and times to live clear the state.
         Kind::PythonProcess(_) => Bound::Inherent,
         // It forgets by the wall clock.

@@ -184,7 +184,7 @@ impl Partition {
     /// Adds the next row in the order of event time. Returns its position.
     #[inline]
     pub(super) fn push(&mut self, row: Row, program: &Program) -> Position {
-        let follows_pause = row.time >= self.newest.saturating_add(program.pattern.state_ttl);
+        let follows_pause = row.time >= program.pattern.expires_at(self.newest);
         // Where there are many keys, most of them never get a second row.
         if self.rows.capacity() == 0 {
             self.rows = VecDeque::with_capacity(1);
@@ -258,7 +258,7 @@ impl Partition {
     fn deadline(&self, start: Position, last: Position, program: &Program) -> i64 {
         match program.pattern.within {
             Some(within) => self.row(start).time + within,
-            None => self.row(last).time + program.pattern.state_ttl,
+            None => program.pattern.expires_at(self.row(last).time),
         }
     }
 
@@ -269,6 +269,8 @@ impl Partition {
         match self.rows.get((last + 1 - self.first) as usize) {
             Some(row) if row.time < deadline => Sight::Row(row.time),
             None if deadline - 1 > clock => Sight::Unknown,
+            // The end of the input has no time that a result could carry.
+            _ if deadline == i64::MAX => Sight::Closed(self.row(last).time),
             _ => Sight::Closed(deadline),
         }
     }
@@ -311,8 +313,7 @@ impl Partition {
 
     /// Frees the rows that no match can read any more, when all rows up to `clock` have come.
     pub(super) fn trim(&mut self, clock: i64, values: &mut Values, program: &Program) {
-        let is_forgotten =
-            self.front == self.end() && self.newest.saturating_add(program.pattern.state_ttl - 1) <= clock;
+        let is_forgotten = self.front == self.end() && program.pattern.expires_at(self.newest) - 1 <= clock;
         if is_forgotten || !program.numbers_matches {
             self.match_count = 0;
         }
@@ -336,7 +337,7 @@ impl Partition {
             Some(self.deadline(self.front, self.end() - 1, program) - 1)
         } else {
             let remembers = !self.rows.is_empty() || self.match_count > 0;
-            remembers.then(|| self.newest + program.pattern.state_ttl - 1)
+            remembers.then(|| program.pattern.expires_at(self.newest) - 1)
         };
         own.into_iter().chain(self.waiting.front().map(|row| row.time)).min()
     }
@@ -347,8 +348,11 @@ impl Partition {
             return i64::MIN;
         }
         let remembers = program.lookback > 0 || program.numbers_matches;
-        let life = program.pattern.within.filter(|_| !remembers).unwrap_or(program.pattern.state_ttl);
-        self.waiting.back().map_or(self.newest, |row| row.time).saturating_add(life - 1)
+        let newest = self.waiting.back().map_or(self.newest, |row| row.time);
+        match program.pattern.within.filter(|_| !remembers) {
+            Some(within) => newest.saturating_add(within - 1),
+            None => program.pattern.expires_at(newest) - 1,
+        }
     }
 
     /// Whether time alone may make it emit something.

@@ -133,6 +133,18 @@ fn rows_are_matched_in_the_order_of_event_time_and_within_excludes_its_end() {
 }
 
 #[test]
+fn key_outlasts_any_pause_unless_it_has_a_ttl() {
+    let settings = "pattern: A B+\ndefine.A: v = 1\ndefine.B: v = 2\nmeasures: match_rowtime() AS at";
+    // The pause is 45 days, and the match is open until the input ends.
+    let script = "rows a 1 1\nwm 3000000\nrows a 2 3888001\nwm max";
+    let found = run(&mut Case::new(INPUT, settings).runner(100), script);
+    assert!(found.contains("main a 3888001\n"), "{found}");
+    Case::new(INPUT, settings).with_cuts(|cuts| cuts.check_everywhere(script));
+    let found = run(&mut Case::new(INPUT, &format!("{settings}\nstate_ttl: 30 d")).runner(100), script);
+    assert!(!found.contains("main"), "{found}");
+}
+
+#[test]
 fn greedy_gives_back_by_the_standard_and_never_in_flink() {
     let matches = |pattern: &str, preference: &str| {
         let settings = format!(

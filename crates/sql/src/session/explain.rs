@@ -168,9 +168,10 @@ fn changes(schema: &Schema) -> String {
 }
 
 fn state_of_pattern(within: Option<String>, ttl: Option<String>) -> String {
-    let how_long = match within {
-        Some(within) => format!("for {within} of event time (WITHIN)"),
-        None => format!("until their key pauses for {} of event time", ttl.as_deref().unwrap_or("30 d")),
+    let how_long = match (within, ttl) {
+        (Some(within), _) => format!("for {within} of event time (WITHIN)"),
+        (None, Some(ttl)) => format!("until their key pauses for {ttl} of event time"),
+        (None, None) => "for ever, unless 'table.exec.state.ttl' is set".to_owned(),
     };
     format!("rows until the watermark; partial matches {how_long}")
 }

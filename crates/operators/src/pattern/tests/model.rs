@@ -242,7 +242,8 @@ fn search(rows: &[Event], pattern: &Pattern) -> Option<Vec<String>> {
 fn expected(stream: &[Event], pattern: &Pattern) -> Option<Vec<String>> {
     let mut rows = stream.to_vec();
     rows.sort_by_key(|row| (row.key, row.time));
-    let goes_on = |a: &Event, b: &Event| a.key == b.key && (b.time - a.time) * 1_000_000 < pattern.state_ttl;
+    let goes_on =
+        |a: &Event, b: &Event| a.key == b.key && b.time * 1_000_000 < pattern.expires_at(a.time * 1_000_000);
     let mut lines =
         rows.chunk_by(goes_on).map(|rows| search(rows, pattern)).collect::<Option<Vec<_>>>()?.concat();
     lines.sort();

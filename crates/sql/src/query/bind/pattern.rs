@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlparser::ast::{Expr, Ident, OrderBySort, Spanned};
 use sqlparser::tokenizer::TokenWithSpan;
 use weir_core::Value;
-use weir_graph::pattern::{IS_FINAL, IS_TIMEOUT, MATCH_ID, STATE_TTL_DEFAULT_US};
+use weir_graph::pattern::{IS_FINAL, IS_TIMEOUT, MATCH_ID};
 
 use self::rows::{MATCH_TIME, MatchRows};
 use super::rows::Rows;
@@ -139,26 +139,16 @@ impl<'a> Binder<'a> {
         Ok(Sequences { columns, partition, time, is_by_clock, ties })
     }
 
-    /// The settings that bound state. Warns if the query itself does not.
-    fn limits(&mut self, clause: &Clause) -> Result<Vec<(&'static str, Value)>> {
+    /// The settings that bound state. The submission warns if there is neither `WITHIN` nor a TTL.
+    fn limits(&self, clause: &Clause) -> Result<Vec<(&'static str, Value)>> {
         let of_session =
             |(key, setting): (&str, &'static str)| Some((setting, text(self.settings.get(key)?)));
         let mut settings: Vec<_> = SESSION_KEYS.into_iter().filter_map(of_session).collect();
-        let ttl_us = self.settings.state_ttl_us();
-        settings.extend(ttl_us.map(|us| ("state_ttl", duration(us))));
+        settings.extend(self.settings.state_ttl_us().map(|us| ("state_ttl", duration(us))));
         if let Some(within) = &clause.within {
             let reason = "WITHIN takes an interval of days to seconds above zero, like INTERVAL '10' MINUTE";
             let us = scalar::interval_us(within)?.filter(|us| *us > 0);
             settings.push(("within", duration(us.ok_or_else(|| SqlProblem::new(within.span(), reason))?)));
-        } else {
-            let ttl = duration(ttl_us.unwrap_or(STATE_TTL_DEFAULT_US));
-            self.warnings.push(self.plan.problem(format!(
-                "this pattern has no WITHIN: a partial match is kept until its key has had no row for {} \
-                 ('table.exec.state.ttl'), and a key that keeps too many rows fails the job",
-                ttl.as_text().unwrap_or_default()
-            )));
-            // With this the coordinator does not warn again.
-            settings.extend(ttl_us.is_none().then_some(("state_ttl", ttl)));
         }
         Ok(settings)
     }

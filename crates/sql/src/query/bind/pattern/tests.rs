@@ -63,9 +63,7 @@ fn clause_becomes_the_settings_of_a_pattern() {
         pattern: A+?(B|C){2,}{- B?? -} PERMUTE(C, END*?)
         preference: flink
         rows: all_omit_empty
-        state_ttl: 30 d
         subsets: {U: [A, B]}
-        line 1, column 53: this pattern has no WITHIN: a partial match is kept until its key has had no row for 30 d ('table.exec.state.ttl'), and a key that keeps too many rows fails the job
     "#]].assert_eq(&planned(query));
 }
 
