@@ -17,7 +17,7 @@ pub(crate) mod stored;
 pub mod table;
 
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
 
 pub use dialect::FlinkDialect;
 pub use reader::{Name, Path};
@@ -28,17 +28,25 @@ use crate::problem::{NESTING_MAX, Position, Result, SqlProblem, in_plain_words};
 
 /// The tokens of a text, with its blanks and comments: hints are comments.
 pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>> {
-    tokenize_value(&slashes::as_dashes(text))
+    let dashed = slashes::as_dashes(text);
+    tokenize_at(&dashed, &slashes::places_in(text, &dashed))
 }
 
 /// As [`tokenize`], for the value of a parameter. It may be an address, so `//` begins no comment.
 fn tokenize_value(text: &str) -> Result<Vec<TokenWithSpan>> {
+    tokenize_at(text, &|place| place)
+}
+
+/// `written_at` gives the place that the user sees for one in the text.
+fn tokenize_at(text: &str, written_at: &dyn Fn(Location) -> Location) -> Result<Vec<TokenWithSpan>> {
     let mut tokens = Tokenizer::new(&FlinkDialect, text).tokenize_with_location().map_err(|error| {
-        let position = Position { line: error.location.line as u32, column: error.location.column as u32 };
+        let place = written_at(error.location);
+        let position = Position { line: place.line as u32, column: place.column as u32 };
         SqlProblem::new(position, in_plain_words(&error.message))
     })?;
-    // The one name that begins like a parameter.
-    for TokenWithSpan { token, .. } in &mut tokens {
+    for TokenWithSpan { token, span } in &mut tokens {
+        (span.start, span.end) = (written_at(span.start), written_at(span.end));
+        // The one name that begins like a parameter.
         if matches!(token, Token::Placeholder(name) if name.eq_ignore_ascii_case("$SUM0")) {
             *token = Token::make_word("$SUM0", None);
         }
