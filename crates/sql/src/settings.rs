@@ -202,11 +202,7 @@ impl SessionSettings {
                 warning =
                     rocksdb::why_unusable(key, &value).map(|why| format!("'{key}' has no effect: {why}"));
             }
-            Takes::Ignored(why) => {
-                let meant = keys::misspelled(key).filter(|_| !Self::is_key(key));
-                let hint = meant.map(|meant| format!(" (did you mean '{meant}'?)")).unwrap_or_default();
-                warning = Some(format!("'{key}' has no effect: {why}{hint}"));
-            }
+            Takes::Ignored(why) => warning = Some(format!("'{key}' has no effect: {why}")),
             Takes::Refused(cure) => return Err(wrong(format!("it is not supported: {cure}"))),
         }
         self.values.insert(key.to_owned(), (value, at));
@@ -220,11 +216,11 @@ impl SessionSettings {
     }
 }
 
-/// What a key takes. As in Flink any key can be set, but no slip for that of a savepoint: the job would
-/// start without its state, and repeat its output.
+/// What a key takes. As in Flink any key can be set, but no slip for one that has an effect: the job would
+/// run without the setting that was meant, and could give other rows.
 fn known(key: &str, at: Position) -> Result<(&str, Takes)> {
     let key = keys::newest_name(key);
-    match (keys::takes(key), keys::misspelled(key).filter(|of| keys::newest_name(of) == RESTORE_PATH)) {
+    match (keys::takes(key), keys::misspelled(key)) {
         (Some(takes), _) => Ok((key, takes)),
         (None, None) => Ok((key, Takes::Ignored("there is no such key; docs/sql/tables.md lists them"))),
         (None, nearest) => {
@@ -271,6 +267,17 @@ fn zone(name: &str) -> std::result::Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn misspelt_key_is_refused_with_the_right_one_and_other_keys_of_flink_warn() {
+        let (mut settings, at) = (SessionSettings::default(), Position::default());
+        let problem = settings.set("table.local-timezone", "Europe/Berlin", at).unwrap_err();
+        settings.set(&problem.nearest.unwrap(), "Europe/Berlin", at).unwrap();
+        assert_eq!(settings.time_zone(), "Europe/Berlin");
+        for key in ["table.exec.mini-batch.size", "pipeline.auto-generate-uids", "table.exec.shuffle-mode"] {
+            assert!(settings.set(key, "1", at).unwrap().is_some(), "{key}");
+        }
+    }
 
     #[test]
     fn keys_of_rocksdb_take_any_value_and_warn_unless_it_has_an_effect() {

@@ -228,6 +228,7 @@ CREATE TABLE g (x INT",
             line 9, column 77: table 'd', 'fields.x.mni': the connector 'datagen' has no such option; `weir connectors` lists them (did you mean 'fields.x.min'?)
             line 10, column 34: expected NOT ENFORCED (nobody checks a key, and the declaration has to say so), found ')'
             line 11, column 67: the parameter 'date' has no value: give it with -D date=value (did you mean 'data'?)
+            line 12, column 5: there is no key 'table.local-time-zon'; docs/sql/tables.md lists them (did you mean 'table.local-time-zone'?)
             line 12, column 41: 'parallelism.default': expected a whole number from 1 to 1024, found text: "many"
             line 12, column 77: 'table.local-time-zone': expected a zone like 'Europe/Berlin', or an offset like 'GMT+08:00'
             line 13, column 1: expected SELECT, WITH, VALUES, TABLE, INSERT, CREATE, ALTER, DROP, USE, EXECUTE, BEGIN, EXPLAIN, DESCRIBE, SHOW, SET or RESET, found 'SELEKT' (did you mean 'SELECT'?)

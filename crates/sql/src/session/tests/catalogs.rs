@@ -257,7 +257,9 @@ SET 'table.exec.state.tll' = '1 h'; SET 'execution.savepoint.pth' = '/s'; SET 's
         ),
         expect![[r#"
             line 1, column 74: table 'far', 'format': expected one of json, csv, raw, avro, protobuf, parquet, debezium-json, canal-json, maxwell-json, debezium-avro
+            line 3, column 5: there is no key 'table.exec.state.tll'; docs/sql/tables.md lists them (did you mean 'table.exec.state.ttl'?)
             line 3, column 41: there is no key 'execution.savepoint.pth'; docs/sql/tables.md lists them (did you mean 'execution.savepoint.path'?)
+            line 3, column 79: there is no key 'state.checkpoint.dir'; docs/sql/tables.md lists them (did you mean 'state.checkpoints.dir'?)
         "#]],
     );
 }
