@@ -16,6 +16,8 @@ pub struct History {
     pub is_ignored: bool,
     /// What going on would cost.
     pub loss: &'static str,
+    /// What gives the right rows, as the beginning of a sentence.
+    pub remedy: &'static str,
 }
 
 /// The stored identity of a table.
@@ -46,9 +48,9 @@ impl History {
     /// The error for a table to which something has happened.
     pub fn stop(&self, table: &Table, what: &str) -> Result<()> {
         Err(refused(format!(
-            "{} {what}, so {}. Start the job anew, or go on from its last checkpoint with \
+            "{} {what}, so {}. {}, or go on from its last checkpoint with \
              'ignore-replacement' = 'true' (in YAML 'ignore_replacement')",
-            table.quoted, self.loss
+            table.quoted, self.loss, self.remedy
         )))
     }
 }

@@ -151,7 +151,7 @@ async fn lost_commits() -> History {
     }
     fresh(("ignore_replacement", "true")).history("+I 1", &replace, "+I 2", Outcome::GoesOn(&["2"])).await;
 
-    let set_back = async || drop(database.sql("TRUNCATE t, weir_commits"));
+    let set_back = async || drop(database.sql("DELETE FROM t; TRUNCATE weir_commits"));
     fresh(("delivery", "exactly_once"))
         .history("+I 1", set_back, "+I 2", Outcome::Stops("lost commits"))
         .await

@@ -55,6 +55,13 @@ impl Sample {
         Sample { storage, key_columns, keys }
     }
 
+    /// Takes keys that a sink has written, if the table had none to sample.
+    pub fn fill(&mut self, written: BTreeSet<Vec<String>>) {
+        if self.keys.is_empty() {
+            self.keys = written;
+        }
+    }
+
     /// Its form in checkpoints.
     pub fn text(&self) -> String {
         serde_json::json!([self.storage, self.key_columns, self.keys]).to_string()

@@ -12,7 +12,11 @@ use crate::tests::{Database, on_all};
 use crate::watch::INTERVAL;
 use crate::{JdbcSink, JdbcSource};
 
-on_all!(sink_warns_of_lost_rows_and_not_of_a_rebuild, resumed_scan_notices_a_refilled_table);
+on_all!(
+    sink_warns_of_lost_rows_and_not_of_a_rebuild,
+    keyed_sink_stops_at_a_truncation_until_it_starts_without_state,
+    resumed_scan_notices_a_refilled_table
+);
 
 const FRESH: &str =
     "DROP TABLE IF EXISTS t; CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)";
@@ -72,6 +76,40 @@ async fn sink_warns_of_lost_rows_and_not_of_a_rebuild(database: Database) {
         assert_eq!(sink_warnings(&database, slow, &[("user", "job")]).await, [1; 2], "with slow keys");
         assert_eq!(database.sql("SELECT COUNT(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"), "0");
     }
+}
+
+async fn keyed_sink_stops_at_a_truncation_until_it_starts_without_state(database: Database) {
+    database.sql("CREATE TABLE t (k INT PRIMARY KEY)");
+    let settings = database.settings("t", &[("delivery", "at_least_once"), ("key", "k")]);
+    let (factory, clock) = (JdbcSink::default(), FakeClock::default());
+    let context = |restored| SinkContext {
+        input: schema("k INT"),
+        clock: Arc::new(clock.clone()),
+        restored,
+        ..sink_contract::context(&settings, 1)
+    };
+    let row = || Batch::new(read_rows(&schema("k INT"), "4"), 0);
+    let mut writer = factory.writer(context(Vec::new())).await.unwrap();
+    writer.write(row()).await.unwrap();
+    writer.prepare(SinkCut::Checkpoint(CheckpointId(1))).await.unwrap();
+    database.sql(database.pick("CLUSTER t USING t_pkey", "OPTIMIZE TABLE t"));
+    clock.advance(INTERVAL);
+    let saved = writer.prepare(SinkCut::Checkpoint(CheckpointId(2))).await.unwrap();
+
+    database.sql("TRUNCATE t");
+    clock.advance(INTERVAL);
+    let running = writer.prepare(SinkCut::Checkpoint(CheckpointId(3))).await.err();
+    let state = SinkState { subtask: SubtaskIndex(0), values: saved.values, tables: saved.tables };
+    let restored = factory.writer(context(vec![state])).await.err();
+    for error in [running, restored] {
+        let message = error.expect("it stops").message;
+        assert!(message.contains("truncated") && message.contains("--rebuild"), "{message}");
+    }
+
+    let mut writer = factory.writer(context(Vec::new())).await.unwrap();
+    writer.write(row()).await.unwrap();
+    writer.prepare(SinkCut::End).await.unwrap();
+    assert_eq!(database.sql("SELECT k FROM t"), "4");
 }
 
 async fn resumed_scan_notices_a_refilled_table(database: Database) {

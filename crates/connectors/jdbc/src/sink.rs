@@ -47,7 +47,11 @@ impl SinkSettings {
     /// The check that the table is still the same.
     pub fn history(&self) -> History {
         let loss = "the rows that were written before may be missing";
-        History { is_ignored: self.ignores_replacement, loss }
+        let remedy = match self.key.is_empty() {
+            true => "Start the job without state",
+            false => "Rebuild a named job ('weir apply --rebuild'), start the job without state",
+        };
+        History { is_ignored: self.ignores_replacement, loss, remedy }
     }
 
     fn read(settings: &Settings<'_>) -> Option<SinkSettings> {

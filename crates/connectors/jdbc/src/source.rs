@@ -53,7 +53,7 @@ impl SourceSettings {
     /// The check that the table is still the same.
     pub fn history(&self) -> History {
         let loss = "the scan would mix old and new rows";
-        History { is_ignored: self.ignores_replacement, loss }
+        History { is_ignored: self.ignores_replacement, loss, remedy: "Start the job anew" }
     }
 
     fn read(settings: &Settings<'_>) -> Option<SourceSettings> {

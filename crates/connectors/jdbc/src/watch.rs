@@ -1,7 +1,10 @@
-//! Warns when the table of a sink has lost its rows. The job goes on, because a `TRUNCATE` may be retention.
+//! Notices that the table of a sink has lost its rows. A sink with a key stops, since its table should hold
+//! the whole result. One that appends warns, because a `TRUNCATE` may be retention. A rebuild drops the state
+//! of a keyed sink, and so passes.
 //!
 //! The sink's state has `<id of the table> <sample>` as the id of its target.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weir_connector_api::target::{save, saved_id};
@@ -16,12 +19,17 @@ use crate::table::Table;
 
 /// The least time between two samples, each of which takes a connection.
 pub const INTERVAL: Duration = Duration::from_secs(60);
+/// How many written keys stand in for the sample of a table that was empty.
+const FIRST_KEYS_MAX: usize = 9;
 
 /// What a subtask knows of the past of its table.
 pub struct Watch {
     /// Whether the table has rows of the job to lose.
     pub has_written: bool,
     sample: Sample,
+    /// The first keys that were written; `None` once the sample was offered them. Without them, a migration
+    /// soon after the start would look like a truncation.
+    first_keys: Option<BTreeSet<Vec<String>>>,
     /// The monotonic time of the next sample.
     pub due: Duration,
 }
@@ -29,7 +37,7 @@ pub struct Watch {
 impl Watch {
     /// Compares the table with that of the checkpoint.
     ///
-    /// **Errors**: the table was replaced.
+    /// **Errors**: the table was replaced, or that of a keyed sink truncated.
     pub async fn open(
         link: Link,
         table: &Table,
@@ -39,17 +47,45 @@ impl Watch {
         let saved = saved_id(&context.restored, &place(&settings.address, table));
         let (id, sample) = saved.and_then(|saved| saved.split_once(' ')).unzip();
         settings.history().check(table, id)?;
-        let mut watch =
-            Watch { has_written: saved.is_some(), sample: Sample::read(sample), due: Duration::ZERO };
-        watch.look(Some(link), settings, context).await;
+        let mut watch = Watch {
+            has_written: saved.is_some(),
+            sample: Sample::read(sample),
+            first_keys: (settings.key == table.page_key).then(BTreeSet::new),
+            due: Duration::ZERO,
+        };
+        watch.look(Some(link), table, settings, context).await?;
         Ok(watch)
     }
 
+    /// Notes a change of a key, which is given as its encoded line.
+    pub fn note(&mut self, key: &[u8], is_addition: bool) {
+        let Some(keys) = self.first_keys.as_mut().filter(|keys| !is_addition || keys.len() < FIRST_KEYS_MAX)
+        else {
+            return;
+        };
+        // A key with escapes is left out, since its line is not its text.
+        let Some(line) = std::str::from_utf8(key).ok().filter(|line| !line.contains('\\')) else { return };
+        let values: Vec<String> = line.trim_end_matches('\n').split('\t').map(str::to_owned).collect();
+        if is_addition {
+            keys.insert(values);
+        } else {
+            keys.remove(&values);
+        }
+    }
+
     /// Takes a sample if one is due. After a failure the old one stays, so the next look misses nothing.
-    pub async fn look(&mut self, link: Option<Link>, settings: &SinkSettings, context: &SinkContext) {
+    ///
+    /// **Errors**: the table of a keyed sink has new storage, and is not known to have kept its rows.
+    pub async fn look(
+        &mut self,
+        link: Option<Link>,
+        table: &Table,
+        settings: &SinkSettings,
+        context: &SinkContext,
+    ) -> Result<()> {
         let (address, now) = (&settings.address, context.clock.monotonic());
         if now < self.due || settings.history().is_ignored {
-            return;
+            return Ok(());
         }
         let renewing = async {
             let mut link = match link {
@@ -62,19 +98,23 @@ impl Watch {
         let change = tokio::time::timeout(PATIENCE, renewing).await;
         // Rows wait meanwhile, so samples get at most a hundredth of the time.
         self.due = now + INTERVAL.max(context.clock.monotonic().saturating_sub(now).min(PATIENCE) * 100);
+        let has_new_storage = matches!(change, Ok(Ok(Change::Emptied | Change::Doubtful)));
         let what = match change {
-            Ok(Ok(Change::Emptied)) => "was truncated or replaced",
-            Ok(Ok(Change::Doubtful)) => "was truncated, replaced or rebuilt",
+            Ok(Ok(Change::Emptied)) => "was replaced or truncated",
+            Ok(Ok(Change::Doubtful)) => "was replaced, truncated or rebuilt",
             // With any other input, the sink may have deleted the rows itself.
             Ok(Ok(Change::Deleted)) if Changes::of(&context.input) == Changes::Append => {
                 "was truncated, or many of its rows were deleted"
             }
-            Ok(Ok(_)) => return,
+            Ok(Ok(_)) => return Ok(()),
             failure => {
                 tracing::info!(?failure, "cannot check whether {} was truncated", address.table);
-                return;
+                return Ok(());
             }
         };
+        if self.has_written && has_new_storage && !settings.key.is_empty() {
+            return settings.history().stop(table, what);
+        }
         if self.has_written {
             let text = format!(
                 "the table {} {what}, and the sink does not write its earlier rows again: start the job \
@@ -83,10 +123,14 @@ impl Watch {
             );
             context.gauges.warn(TRUNCATED, &text);
         }
+        Ok(())
     }
 
     /// The state for a checkpoint.
-    pub fn save(&self, table: &Table, settings: &SinkSettings) -> Result<Option<StateTable>> {
+    pub fn save(&mut self, table: &Table, settings: &SinkSettings) -> Result<Option<StateTable>> {
+        if let Some(keys) = self.first_keys.take_if(|keys| !keys.is_empty()) {
+            self.sample.fill(keys);
+        }
         let sample = if settings.history().is_ignored { String::new() } else { self.sample.text() };
         let id = format!("{} {sample}", table.id);
         self.has_written.then(|| save(&place(&settings.address, table), &id)).transpose()

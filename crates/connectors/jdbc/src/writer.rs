@@ -121,7 +121,7 @@ impl Writer {
 
     async fn hand_on(&mut self) -> Result<()> {
         self.memory.set(2 * self.buffer.size_bytes());
-        self.watch.look(None, &self.settings, &self.context).await;
+        self.watch.look(None, &self.target.table, &self.settings, &self.context).await?;
         self.watch.has_written |= self.buffer.row_count > 0;
         let empty = Buffer::new(order(&self.settings, &self.target));
         let pieces = std::mem::replace(&mut self.buffer, empty).into_pieces();
@@ -226,7 +226,10 @@ impl Collector for Writer {
                 line.clear();
                 keys.line(row, &mut key)
                     .and_then(|()| if kind.is_addition() { rows.line(row, &mut line) } else { Ok(()) })
-                    .map(|()| self.buffer.change(&key, &line))
+                    .map(|()| {
+                        self.watch.note(&key, kind.is_addition());
+                        self.buffer.change(&key, &line);
+                    })
             };
             intake.settle_row(printed)?;
             // A join updates by deletes and later inserts of the batch, which belong in one transaction.
