@@ -14,8 +14,10 @@
 //!
 //! **Source**: <https://debezium.io/documentation/reference/stable/connectors/postgresql.html>
 
+use std::collections::HashSet;
+use std::hash::BuildHasher;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use arrow_schema::{Field, Schema, SchemaRef};
 use weir_core::batch::change_field;
@@ -38,17 +40,32 @@ pub(crate) const PLACEHOLDER_BYTES: RangeInclusive<usize> = PLACEHOLDER.len()..=
 /// Why an event with a placeholder is a bad record.
 pub(crate) const UNAVAILABLE: &str = "the database left this large value out of the event: give the table \
     REPLICA IDENTITY FULL, or let Debezium read it with its ReselectColumnsPostProcessor";
-const NO_OLD_ROW: &str = "an update without 'before': declare the table's key, or give the table REPLICA \
-                          IDENTITY FULL";
-/// No event shows whether its nulls and zeros are values, so such a deletion cannot be a bad record.
+/// The code of the error at an event that cannot be applied, and without which the results are wrong.
+pub const UNUSABLE_EVENT: &str = "change-event-unusable";
+const NO_OLD_ROW: &str = "an update or deletion lacks the values of the old row, so it cannot be retracted: \
+    declare the table's key ('key', in SQL a PRIMARY KEY), and start the job without state. If there is no \
+    key, give the table REPLICA IDENTITY FULL, and start from a new snapshot";
+/// How many rows of a table without a key are remembered to recognize a deletion that has only a key.
+const RECENT_ROWS_MAX: usize = 50_000;
+/// Not every event shows whether its nulls and zeros are values.
 const DELETION_NEEDS_ROW: &str = "a row of a table without a key is deleted. Results are wrong unless the \
     event has the whole old row, and by default PostgreSQL sends only its key: declare the table's key \
     ('key', in SQL a PRIMARY KEY), or make sure that the table has REPLICA IDENTITY FULL";
 /// Why a table without a key cannot have metadata that differs between the events of a row.
 pub const METADATA_NEEDS_KEY: &str = "a row would be retracted with another value here than it came with: \
                                       declare the table's key, or leave this metadata out";
-/// Why a truncation is a bad record.
-pub(crate) const TRUNCATED: &str = "the table was emptied: no row says which are gone";
+const TRUNCATED: &str = "the table was truncated, and the event does not say which rows are gone: empty \
+    the job's targets, and start it without state at the first event after the truncation";
+
+/// The fault of an event that stops the job.
+pub(crate) fn unusable(reason: impl Into<String>) -> ValueFault {
+    ValueFault { stop: Some(UNUSABLE_EVENT), ..ValueFault::new(reason) }
+}
+
+/// The fault of a truncation.
+pub(crate) fn truncated() -> ValueFault {
+    unusable(TRUNCATED)
+}
 
 /// The schema of the rows of a table with these columns and this key, which may be empty. With a key, only
 /// that is never null: of a row that was deleted, nothing else may be known.
@@ -87,14 +104,14 @@ impl Operation {
     /// Reads Debezium's `op`.
     ///
     /// **Errors**: why the event is bad.
-    pub(crate) fn of_debezium(op: &[u8]) -> Result<Operation, String> {
+    pub(crate) fn of_debezium(op: &[u8]) -> Result<Operation, ValueFault> {
         match op {
             b"c" | b"r" => Ok(Operation::Insert),
             b"u" => Ok(Operation::Update),
             b"d" => Ok(Operation::Delete),
-            b"t" => Err(TRUNCATED.to_owned()),
-            b"" => Err("it has no 'op': expected an event with its envelope".to_owned()),
-            op => Err(format!("op '{}' changes no row", String::from_utf8_lossy(op))),
+            b"t" => Err(truncated()),
+            b"" => Err("it has no 'op': expected an event with its envelope".into()),
+            op => Err(ValueFault::new(format!("op '{}' changes no row", String::from_utf8_lossy(op)))),
         }
     }
 }
@@ -129,6 +146,39 @@ pub(crate) struct Change<'c> {
     pub(crate) after: Option<&'c mut [Cell]>,
 }
 
+/// What was added to a table without a key. A deletion with a value only in the first column may be a whole
+/// row, or a key among nulls. It is a key if a row with that value and further ones was added.
+#[derive(Debug, Default)]
+struct RecentRows {
+    /// Hashes of the values of the first column.
+    first_values: HashSet<u64>,
+    /// Whether a row had no further value, so that such a deletion proves nothing.
+    has_bare_row: bool,
+}
+
+impl RecentRows {
+    /// The hash of a row's first value, and whether that is its only one.
+    fn outline(&self, event: &[u8], row: &[Cell]) -> Option<(u64, bool)> {
+        let (first, others) = row.split_first().filter(|(first, _)| first.content == Content::Other)?;
+        let hash = self.first_values.hasher().hash_one(&event[first.start..first.end]);
+        Some((hash, others.iter().all(|cell| cell.content != Content::Other)))
+    }
+
+    fn add(&mut self, event: &[u8], row: &[Cell]) {
+        let Some((hash, is_bare)) = self.outline(event, row) else { return };
+        if self.first_values.len() >= RECENT_ROWS_MAX {
+            self.first_values.clear();
+        }
+        self.first_values.insert(hash);
+        self.has_bare_row |= is_bare;
+    }
+
+    fn is_only_key(&self, event: &[u8], row: &[Cell]) -> bool {
+        let is_known_key = |(hash, is_bare): (u64, bool)| is_bare && self.first_values.contains(&hash);
+        !self.has_bare_row && self.outline(event, row).is_some_and(is_known_key)
+    }
+}
+
 /// The columns of a table of changes.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangeTable {
@@ -137,6 +187,7 @@ pub(crate) struct ChangeTable {
     /// Per column: whether it is `NOT NULL`.
     required: Vec<bool>,
     deletion_warning: Arc<Once>,
+    recent_rows: Arc<Mutex<RecentRows>>,
 }
 
 impl ChangeTable {
@@ -149,6 +200,7 @@ impl ChangeTable {
             key: key.iter().filter_map(|name| changelog.index_of(name).ok()).collect(),
             required: columns.iter().map(|field| !field.is_nullable()).collect(),
             deletion_warning: Arc::new(Once::new()),
+            recent_rows: Arc::default(),
         }
     }
 
@@ -169,18 +221,17 @@ impl ChangeTable {
     ) -> Result<(), ValueFault> {
         let mut add = |kind, cells: &[Cell]| self.add_row((kind, cells), columns, &mut read);
         let Change { operation, before, after } = change;
+        if self.key.is_empty() {
+            self.check_old_row(event, operation, before.as_deref(), after.as_deref())?;
+        }
         if operation == Operation::Delete {
             let before = before.ok_or("a deletion without 'before': give the table a REPLICA IDENTITY")?;
-            if self.key.is_empty() {
-                self.deletion_warning.call_once(|| tracing::warn!("{DELETION_NEEDS_ROW}"));
-            }
             return add(ChangeKind::Delete, before);
         }
         let after = after.ok_or("a change without 'after'")?;
         let Some(before) = before.filter(|_| operation == Operation::Update) else {
             return match operation {
                 Operation::Insert => add(ChangeKind::Insert, after),
-                _ if self.key.is_empty() => Err(NO_OLD_ROW.into()),
                 _ => add(ChangeKind::UpdateAfter, after),
             };
         };
@@ -196,6 +247,35 @@ impl ChangeTable {
             return add(ChangeKind::Insert, after);
         }
         add(ChangeKind::UpdateAfter, after)
+    }
+
+    /// Checks that a change of a table without a key has the row that it retracts, and notes the new row.
+    fn check_old_row(
+        &self,
+        event: &[u8],
+        operation: Operation,
+        before: Option<&[Cell]>,
+        after: Option<&[Cell]>,
+    ) -> Result<(), ValueFault> {
+        let mut recent_rows = self.recent_rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let lacks_required = |row: &[Cell]| {
+            let is_missing = |cell: &Cell| matches!(cell.content, Content::Absent | Content::Null);
+            row.iter().zip(&self.required).any(|(cell, is_required)| *is_required && is_missing(cell))
+        };
+        let lacks_old_row = match (operation, before) {
+            (Operation::Insert, _) | (Operation::Update, Some(_)) => false,
+            (Operation::Delete, Some(row)) => lacks_required(row) || recent_rows.is_only_key(event, row),
+            (_, None) => true,
+        };
+        if lacks_old_row {
+            return Err(unusable(NO_OLD_ROW));
+        }
+        if operation == Operation::Delete {
+            self.deletion_warning.call_once(|| tracing::warn!("{DELETION_NEEDS_ROW}"));
+        } else if let Some(row) = after {
+            recent_rows.add(event, row);
+        }
+        Ok(())
     }
 
     /// Whether the old row has a whole key, and another one than the new row.
@@ -227,7 +307,7 @@ impl ChangeTable {
                     Ok(())
                 }
             };
-            added.map_err(|reason| ValueFault { column: Some(index), reason })?;
+            added.map_err(|reason| ValueFault::of_column(index, reason))?;
         }
         kinds.push(kind as i8);
         Ok(())

@@ -15,12 +15,19 @@ pub struct ValueFault {
     pub column: Option<usize>,
     /// What is wrong.
     pub reason: String,
+    /// The code of the error that stops the job, if results would be wrong without this record.
+    pub stop: Option<&'static str>,
 }
 
 impl ValueFault {
     /// A fault that belongs to no column.
     pub fn new(reason: impl Into<String>) -> ValueFault {
-        ValueFault { column: None, reason: reason.into() }
+        ValueFault { column: None, reason: reason.into(), stop: None }
+    }
+
+    /// A fault of the column with this index.
+    pub fn of_column(column: usize, reason: String) -> ValueFault {
+        ValueFault { column: Some(column), reason, stop: None }
     }
 }
 
@@ -73,6 +80,22 @@ impl RowsBuilder {
             }
             None => fault.reason,
         })
+    }
+
+    /// As [`RowsBuilder::add`], for a record that may be a change event. Returns why it is bad, if it is.
+    ///
+    /// **Errors**: its fault stops the job.
+    pub fn add_or_stop(
+        &mut self,
+        record_bytes: usize,
+        read: impl FnOnce(&mut [ColumnBuilder]) -> Result<(), ValueFault>,
+    ) -> Result<Option<String>> {
+        let mut stop = None;
+        let added = self.add(record_bytes, |columns| read(columns).inspect_err(|fault| stop = fault.stop));
+        match (added, stop) {
+            (Err(reason), Some(code)) => Err(OperatorError::user(code, reason)),
+            (added, _) => Ok(added.err()),
+        }
     }
 
     /// Number of rows.

@@ -2,6 +2,7 @@
 //! records are the same wherever blocks and batches end.
 
 use arrow_array::RecordBatch;
+use weir_formats::changes::UNUSABLE_EVENT;
 use weir_formats::{Decode, DecodePosition, Encode, json};
 
 /// Longest record of text. Short, so that inputs get beyond it.
@@ -23,12 +24,17 @@ impl Decoded {
             position.at = 0;
             while position.at < block.len() {
                 let (start, mut bad) = (position.at, Vec::new());
-                decoder.decode(block, &mut position, rows_max, &mut bad).expect("bad input is no error");
-                assert!(start < position.at && position.at <= block.len(), "from {start} to {position:?}");
+                let stop = decoder.decode(block, &mut position, rows_max, &mut bad).err();
                 for text in bad {
                     assert!(text.position.at + text.len <= block.len(), "beyond the block: {text:?}");
                     decoded.bad.push((text.code, text.position.lines, before + text.position.at, text.len));
                 }
+                if let Some(error) = stop {
+                    assert_eq!(error.code, UNUSABLE_EVENT, "other bad input is no error");
+                    decoded.take(&mut decoder);
+                    return decoded;
+                }
+                assert!(start < position.at && position.at <= block.len(), "from {start} to {position:?}");
                 if decoder.rows() >= rows_max || decoder.is_large() {
                     decoded.take(&mut decoder);
                 }

@@ -192,9 +192,9 @@ fn events_of_debezium_are_read_in_order_by_one_subtask() {
             {"name":"n","type":"long"},{"name":"s","type":["null","string"]}]}]},
         {"name":"after","type":["null","Value"]},{"name":"op","type":"string"}]}"#;
     let (created, updated) = (b"\0\x02\x02\x02\x02a\x02c", b"\0\x02\x02\x02\x02b\x02u");
-    let (emptied, deleted) = (b"\0\0\x02t", b"\x02\x02\0\0\x02d");
+    let (message, deleted) = (b"\0\0\x02m", b"\x02\x02\0\0\x02d");
     let directory = tempfile::tempdir().expect("a directory");
-    let file = container(EVENTS, &[&[created, updated], &[emptied, deleted]]);
+    let file = container(EVENTS, &[&[created, updated], &[message, deleted]]);
     std::fs::write(directory.path().join("a.avro"), file).expect("writes");
     let settings = settings(directory.path(), &[("format", "debezium-avro".into()), ("key", "n".into())]);
     let described = FileSource.describe(&Settings::new("in", &settings)).expect("is right");

@@ -321,14 +321,14 @@ impl Decode for ContainerDecoder {
             let refused = match &self.plan {
                 Ok(plan) => self
                     .rows
-                    .add(record.len(), |columns| match plan {
+                    .add_or_stop(record.len(), |columns| match plan {
                         FilePlan::Rows(plan) => AvroRecords::read(plan, record, columns),
                         FilePlan::Changes(plan) => DebeziumRecords::read(plan, record, columns),
-                    })
-                    .map_err(|reason| (AvroRecords::DAMAGED, reason)),
-                Err(reason) => Err(("bad-record-schema", format!("the schema of the file: {reason}"))),
+                    })?
+                    .map(|reason| (AvroRecords::DAMAGED, reason)),
+                Err(reason) => Some(("bad-record-schema", format!("the schema of the file: {reason}"))),
             };
-            if let Err((code, message)) = refused {
+            if let Some((code, message)) = refused {
                 bad.push(BadText { code, message, position: at, len: record.len() });
             }
             position.at += LENGTH_BYTES + record.len();

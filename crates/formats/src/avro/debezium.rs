@@ -118,7 +118,7 @@ impl WriterFormat for DebeziumRecords {
         let (op, [mut after, mut before]) = plan.event(payload).map_err(ValueFault::new)?;
         let of_before = before.as_ref().map_or(0..0, |row| row.place.clone());
         let change = Change {
-            operation: Operation::of_debezium(op).map_err(ValueFault::new)?,
+            operation: Operation::of_debezium(op)?,
             before: before.as_mut().map(|row| row.cells.as_mut_slice()),
             after: after.as_mut().map(|row| row.cells.as_mut_slice()),
         };

@@ -164,7 +164,7 @@ impl RecordPlan {
                         true => Err("null in a column that is NOT NULL".to_owned()),
                         false => Ok(()),
                     });
-                    read.map_err(|reason| ValueFault { column: Some(*index), reason })?;
+                    read.map_err(|reason| ValueFault::of_column(*index, reason))?;
                 }
             }
         }

@@ -126,14 +126,14 @@ impl MessagePlan {
                 Ok(at) => {
                     let field = &self.fields[at];
                     let read = field.read(key & 7, &mut input, (&mut columns[field.column], rows));
-                    read.map_err(|reason| ValueFault { column: Some(field.column), reason })?;
+                    read.map_err(|reason| ValueFault::of_column(field.column, reason))?;
                 }
             }
         }
         for field in &self.fields {
             let column = &mut columns[field.column];
             let ended = field.end((column, rows));
-            ended.map_err(|reason| ValueFault { column: Some(field.column), reason })?;
+            ended.map_err(|reason| ValueFault::of_column(field.column, reason))?;
         }
         self.absent.iter().for_each(|index| columns[*index].push_null());
         Ok(())

@@ -52,8 +52,8 @@ impl<F: WriterFormat> RegistryDecoder<F> {
         let (header, payload) = record.split_at(len);
         let bad = match self.writers.get(header) {
             Some(Writer::Readable(plan)) => {
-                let read = self.rows.add(payload.len(), |columns| F::read(plan, payload, columns));
-                read.err().map(|reason| (F::DAMAGED, reason))
+                let bad = self.rows.add_or_stop(payload.len(), |columns| F::read(plan, payload, columns))?;
+                bad.map(|reason| (F::DAMAGED, reason))
             }
             Some(Writer::Refused(reason)) => Some((CODE, reason.clone())),
             Some(Writer::Unknown(_)) => Some((CODE, "the registry does not have it".to_owned())),

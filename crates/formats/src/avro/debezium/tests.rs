@@ -42,8 +42,10 @@ fn read(key: &[String], events: &[(&[u8], &[u8], u8)]) -> String {
     let (mut rows, mut bad) = (RowsBuilder::new(changelog).expect("types fit"), String::new());
     for (before, after, op) in events.iter().copied() {
         let event = [before, after, NULL, &[2, op], NULL].concat();
-        let added = rows.add(1, |columns| DebeziumRecords::read(&plan, &event, columns));
-        bad.extend(added.err().map(|reason| reason + "\n"));
+        match rows.add_or_stop(1, |columns| DebeziumRecords::read(&plan, &event, columns)) {
+            Ok(reason) => bad.extend(reason.map(|reason| reason + "\n")),
+            Err(error) => bad += &format!("stop: {}\n", error.code),
+        }
     }
     let (batch, mut out) = (rows.take().expect("a batch"), Vec::new());
     crate::json::Encoder::new(batch.schema_ref()).rows(&batch, &mut out).expect("encodes");
@@ -79,7 +81,7 @@ fn events_of_a_table_with_a_key_become_upserts() {
         column 'note' (STRING): unavailable
         column 'tags' (ARRAY<STRING>): unavailable
         a deletion without 'before': give the table a REPLICA IDENTITY
-        the table was emptied: no row says which are gone
+        stop: change-event-unusable
     "#]]
     .assert_eq(&read(&["id".to_owned()], events).replace(crate::changes::UNAVAILABLE, "unavailable"));
 }
@@ -90,7 +92,7 @@ fn update_of_a_table_without_a_key_retracts_the_old_row() {
     expect![[r#"
         {"note":"a","id":1,"tags":["x"],"paid":true,1}
         {"note":"b","id":1,"tags":["x"],"paid":true,2}
-        an update without 'before': declare the table's key, or give the table REPLICA IDENTITY FULL
+        stop: change-event-unusable
     "#]]
     .assert_eq(&read(&[], &[(&a, &b, b'u'), (NULL, &b, b'u')]));
 }

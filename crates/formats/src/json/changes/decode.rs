@@ -14,7 +14,7 @@ use super::connect::{KnownSchemas, Meaning};
 use super::envelope::{RowCells, each_field, fields, items, not_null, text};
 use super::values::ValueReader;
 use super::{ChangeOptions, Envelope, whole_name};
-use crate::changes::{Change, ChangeTable, Operation, TRUNCATED};
+use crate::changes::{Change, ChangeTable, Operation, truncated, unusable};
 use crate::column::ColumnBuilder;
 use crate::convert::Conversion;
 use crate::json::scan::{ScanError, ScanResult, byte, fault, skip_space, skip_value};
@@ -44,6 +44,8 @@ struct EventReader {
     /// Per column.
     time_units: Vec<Option<i64>>,
     includes: [Option<Regex>; 2],
+    /// Of Canal and Maxwell, without a pattern for tables: the database and the table of the first change.
+    first_table: Option<[Vec<u8>; 2]>,
     schemas: KnownSchemas,
     before: RowCells,
     after: RowCells,
@@ -86,6 +88,7 @@ impl ChangeDecoder {
             table: ChangeTable::of(&schema),
             time_units: names.iter().map(|name| options.time_units.get(*name).copied()).collect(),
             includes: [include(0)?, include(1)?],
+            first_table: None,
             schemas: KnownSchemas::new(columns.into()),
             before: cells(),
             after: cells(),
@@ -95,15 +98,17 @@ impl ChangeDecoder {
     }
 
     /// Decodes an event. Returns code and reason if it is bad.
-    fn line(&mut self, line: &[u8]) -> Option<(&'static str, String)> {
+    ///
+    /// **Errors**: results would be wrong without the event.
+    fn line(&mut self, line: &[u8]) -> Result<Option<(&'static str, String)>> {
         if line.len() > self.line_bytes_max {
-            return Some((CODE_TOO_LONG, too_long(line.len() as u64, self.line_bytes_max)));
+            return Ok(Some((CODE_TOO_LONG, too_long(line.len() as u64, self.line_bytes_max))));
         }
         let events = &mut self.events;
         events.has_bad_value = false;
-        let reason = self.rows.add(line.len(), |columns| events.read(line, columns)).err()?;
+        let reason = self.rows.add_or_stop(line.len(), |columns| events.read(line, columns))?;
         let code = if events.envelope.is_of_debezium() { CODE_DEBEZIUM } else { CODE_BINLOG };
-        Some((if events.has_bad_value { CODE_VALUE } else { code }, reason))
+        Ok(reason.map(|reason| (if events.has_bad_value { CODE_VALUE } else { code }, reason)))
     }
 }
 
@@ -124,7 +129,7 @@ impl EventReader {
                 let mut event = DebeziumEvent::default();
                 check_end(line, self.find_parts(line, at, &mut event, true)?)?;
                 let op = event.op.map(|at| text(line, at)).transpose()?.unwrap_or_default().0;
-                let operation = Operation::of_debezium(&op).map_err(ValueFault::new)?;
+                let operation = Operation::of_debezium(&op)?;
                 let has = [event.has_before, event.has_after];
                 self.add(line, (operation, has), event.meanings.as_deref(), columns)
             }
@@ -196,6 +201,9 @@ impl EventReader {
             }
         }
         let is_canal = self.envelope == Envelope::Canal;
+        if is_canal && *kind == *b"TRUNCATE" {
+            self.check_table([&*content(database)?.0, &*content(table)?.0])?;
+        }
         let operation = match is_canal {
             // With `binlog_rows_query_log_events`, each statement comes as text before its rows.
             true if data.is_none() && *kind != *b"TRUNCATE" && !content(sql)?.0.is_empty() => None,
@@ -203,6 +211,7 @@ impl EventReader {
             false => maxwell_operation(&kind)?,
         };
         let Some(operation) = operation else { return Ok(()) };
+        self.check_table([&*content(database)?.0, &*content(table)?.0])?;
         let rows = |at| if is_canal { items(line, at) } else { Ok(vec![at]) };
         let data = rows(data.ok_or("a change without 'data'")?)?;
         let old = old.filter(|_| operation == Operation::Update).map(rows).transpose()?.unwrap_or_default();
@@ -218,6 +227,27 @@ impl EventReader {
             self.add(line, (operation, [true, true]), None, columns)?;
         }
         Ok(())
+    }
+
+    /// Checks that all changes are of one table, unless a pattern chooses the tables. A pattern for databases
+    /// chooses shards, whose tables have one name.
+    fn check_table(&mut self, names: [&[u8]; 2]) -> Added {
+        if self.includes[1].is_some() || names[1].is_empty() {
+            return Ok(());
+        }
+        let first = self.first_table.get_or_insert_with(|| names.map(<[u8]>::to_vec));
+        let first = [first[0].as_slice(), first[1].as_slice()];
+        if first[1] == names[1] && (self.includes[0].is_some() || first[0] == names[0]) {
+            return Ok(());
+        }
+        let shown = |names: [&[u8]; 2]| names.map(String::from_utf8_lossy).join(".");
+        Err(unusable(format!(
+            "the events are of several tables, {} and {}, whose rows would be mixed: choose with \
+             'include_table' and 'include_database' (in SQL: the format's 'table.include' and \
+             'database.include'), and start the job without state",
+            shown(first),
+            shown(names)
+        )))
     }
 
     /// Adds the rows of a change. `has`: whether the cells before and after it are of this event.
@@ -253,7 +283,7 @@ fn canal_operation(kind: &[u8]) -> std::result::Result<Option<Operation>, ValueF
         b"INSERT" => Some(Operation::Insert),
         b"UPDATE" => Some(Operation::Update),
         b"DELETE" => Some(Operation::Delete),
-        b"TRUNCATE" => return Err(TRUNCATED.into()),
+        b"TRUNCATE" => return Err(truncated()),
         b"CREATE" | b"ALTER" | b"ERASE" | b"RENAME" | b"CINDEX" | b"DINDEX" | b"QUERY" | b"GTID"
         | b"XACOMMIT" | b"XAROLLBACK" | b"MHEARTBEAT" | b"TIDB_WATERMARK" => None,
         _ => return Err(unknown_type(kind)),
@@ -298,7 +328,7 @@ impl Decode for ChangeDecoder {
             let rest = &block[position.at..];
             let len = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
             if !rest[..len].trim_ascii().is_empty()
-                && let Some((code, message)) = self.line(&rest[..len])
+                && let Some((code, message)) = self.line(&rest[..len])?
             {
                 bad.push(BadText { code, message, position: *position, len });
             }

@@ -32,12 +32,13 @@ fn read(envelope: Envelope, declared: &[&str], more: &[(&str, Value)], events: &
     let mut decoder = ChangeDecoder::new(schema, &options, 10_000).expect("types fit");
     let (lines, mut bad) =
         (events.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"), Vec::new());
-    decoder.decode(lines.as_bytes(), &mut DecodePosition::default(), 100, &mut bad).expect("decodes");
+    let decoded = decoder.decode(lines.as_bytes(), &mut DecodePosition::default(), 100, &mut bad);
     for row in text_of(&decoder.take().expect("a batch")).lines() {
         let (row, kind) = row.rsplit_once(r#","__weir_change":"#).expect("it is a changelog");
         found += &format!("{} {row}}}\n", ["+I", "-U", "+U", "-D"][usize::from(kind.as_bytes()[0] - b'0')]);
     }
     found.extend(bad.iter().map(|bad| format!("{} {}: {}\n", bad.position.lines + 1, bad.code, bad.message)));
+    found.extend(decoded.err().map(|error| format!("stop: {}\n", error.message)));
     found.replace(UNAVAILABLE, "unavailable")
 }
 
@@ -226,12 +227,53 @@ fn changed_key_retracts_the_old_row_and_a_table_without_a_key_every_one() {
         +U {"id":1,"name":"d"}
         -U {"id":1,"name":"d"}
         +U {"id":3,"name":"d"}
-        1 bad-record-debezium: an update without 'before': declare the table's key, or give the table REPLICA IDENTITY FULL
-        5 bad-record-json: column 'name' (STRING): the field is missing and the column is NOT NULL
-        6 bad-record-json: column 'name' (STRING): expected a text
-        7 bad-record-json: column 'name' (STRING): null in a column that is NOT NULL
+        3 bad-record-json: column 'name' (STRING): the field is missing and the column is NOT NULL
+        4 bad-record-json: column 'name' (STRING): expected a text
     "#]]
-    .assert_eq(&read(Envelope::Debezium, &["id INT", "name STRING NOT NULL"], &[], &events[2..]));
+    .assert_eq(&read(Envelope::Debezium, &["id INT", "name STRING NOT NULL"], &[], &events[4..8]));
+}
+
+#[test]
+fn change_without_its_old_row_stops_until_the_key_is_declared() {
+    let created = r#"{"op":"c","after":{"id":1,"name":"a"}}"#;
+    let bare = r#"{"op":"d","before":{"id":1,"name":null}}"#;
+    let (declared, stop) = (["id INT", "name STRING"], "stop: an update or deletion lacks the values");
+    for (change, row) in [
+        (bare, r#"-D {"id":1,"name":null}"#),
+        (r#"{"op":"d","before":{"id":1}}"#, r#"-D {"id":1,"name":null}"#),
+        (r#"{"op":"u","after":{"id":1,"name":"b"}}"#, r#"+U {"id":1,"name":"b"}"#),
+    ] {
+        assert!(read(Envelope::Debezium, &declared, &[], &[created, change]).contains(stop), "{change}");
+        let found = read(Envelope::Debezium, &declared, &keyed(), &[created, change]);
+        assert_eq!(found.lines().last(), Some(row));
+    }
+    assert!(read(Envelope::Debezium, &declared, &[], &[r#"{"op":"d"}"#]).starts_with(stop));
+    assert!(read(Envelope::Debezium, &["id INT", "name STRING NOT NULL"], &[], &[bare]).starts_with(stop));
+    let with_null = [created, r#"{"op":"c","after":{"id":1,"name":null}}"#, bare];
+    let found = read(Envelope::Debezium, &declared, &[], &with_null);
+    assert_eq!(found.lines().last(), Some(r#"-D {"id":1,"name":null}"#));
+}
+
+#[test]
+fn truncation_stops_and_a_start_after_it_gives_the_table() {
+    let debezium = [r#"{"op":"t"}"#, r#"{"op":"c","after":{"id":4}}"#];
+    let canal = [r#"{"type":"TRUNCATE","sql":"TRUNCATE t"}"#, r#"{"type":"INSERT","data":[{"id":"4"}]}"#];
+    for (envelope, events) in [(Envelope::Debezium, debezium), (Envelope::Canal, canal)] {
+        let found = read(envelope, &["id INT"], &keyed(), &events);
+        assert!(found.starts_with("stop: the table was truncated"), "{found}");
+        assert_eq!(read(envelope, &["id INT"], &keyed(), &events[1..]), "+I {\"id\":4}\n");
+    }
+}
+
+#[test]
+fn second_table_stops_until_one_is_chosen() {
+    let events = [("a", "orders", 1), ("b", "orders", 2), ("a", "items", 3)].map(|(database, table, id)| {
+        json!({"database": database, "table": table, "type": "insert", "data": {"id": id}})
+    });
+    let found = |more: &[(&str, Value)]| read(Envelope::Maxwell, &["id INT"], more, &events);
+    assert!(found(&[]).contains("stop: the events are of several tables, a.orders and b.orders"));
+    assert!(found(&[("include_database", "a|b".into())]).contains("a.orders and a.items"));
+    assert_eq!(found(&[("include_table", "orders".into())]), "+I {\"id\":1}\n+I {\"id\":2}\n");
 }
 
 #[test]
@@ -274,7 +316,7 @@ fn events_that_say_no_row_are_bad() {
         r#"{"op":"c","after":{"id":"1"}}"#,
         r#"{"op":"u","before":{"id":1}}"#,
         r#"{"op":"d","before":null}"#,
-        r#"{"op":"t","after":null}"#,
+        r#"{"op":"x","after":null}"#,
         r#"{"op":"m","message":{}}"#,
         r#"{"op":"c","after":{"id":3}"#,
         r#"{"op":"c","after":"{}"}"#,
@@ -288,7 +330,7 @@ fn events_that_say_no_row_are_bad() {
         3 bad-record-json: column 'id' (INT): expected a whole number
         4 bad-record-debezium: a change without 'after'
         5 bad-record-debezium: a deletion without 'before': give the table a REPLICA IDENTITY
-        6 bad-record-debezium: the table was emptied: no row says which are gone
+        6 bad-record-debezium: op 'x' changes no row
         7 bad-record-debezium: op 'm' changes no row
         8 bad-record-debezium: byte 27: expected a comma or the end of the object
         9 bad-record-debezium: byte 19: expected a row as an object
@@ -326,7 +368,7 @@ fn canal_has_many_rows_in_an_event_and_only_texts() {
         json!({"database": "shop_1", "table": "orders", "type": "UPDATE", "sql": "UPDATE orders SET kg = 1"}),
         json!({"database": "shop_1", "table": "orders_old", "type": "TRUNCATE"}),
         json!({"database": "a_shop_1", "table": "orders", "type": "INSERT", "data": rows}),
-        json!({"database": "shop_1", "table": "orders", "type": "TRUNCATE", "sql": "TRUNCATE orders"}),
+        json!({"database": "shop_1", "table": "orders", "type": "CINDEX"}),
         event("UPDATE", rows.clone(), json!([{"kg": null}])),
         event("INSERT", json!([rows[0], {"id": "1.5"}]), Json::Null),
         event("INSERT", Json::Null, Json::Null),
@@ -343,7 +385,6 @@ fn canal_has_many_rows_in_an_event_and_only_texts() {
         -U {"id":7,"paid":true,"kg":null}
         +U {"id":2,"paid":false,"kg":null}
         -D {"id":2,"paid":false,"kg":null}
-        8 bad-record-binlog: the table was emptied: no row says which are gone
         9 bad-record-binlog: 'data' has 2 rows, and 'old' 1
         10 bad-record-json: column 'id' (INT): the text is no number of this type
         11 bad-record-binlog: a change without 'data'
@@ -434,6 +475,8 @@ proptest! {
             damaged.replace_range(at..good.len().min(at + cut), &put);
             let alone = read(envelope, &declared, &[], &[&good]);
             let found = read(envelope, &declared, &[], &[&good, &damaged, &good]);
+            // The damage may make a truncation, or an update without its old row.
+            prop_assume!(!found.contains("\nstop: "));
             let (rows, bad) = found.split_at(found.find("\n2 bad-").map_or(found.len(), |at| at + 1));
             prop_assert!(alone.starts_with("-U"), "{alone}");
             prop_assert!(rows.starts_with(&alone) && rows.ends_with(&alone), "{found}");
