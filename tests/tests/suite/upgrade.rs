@@ -18,6 +18,9 @@ use weir_tests::{
 /// The newest directory of `testdata/upgrade`.
 const RELEASE_BEFORE: &str = "87fd1cb7";
 
+const AT_BAD_RECORD: &str = "met a bad record";
+const BUDGET_FLAG: &str = "-D dead-letters.budget.share=100%";
+
 /// Runs for forty seconds. On a very busy machine a job may end before its turn comes.
 const PACED: [(&str, &str); 4] = [
     ("events", "1000000"),
@@ -135,14 +138,18 @@ fn cluster_with(coordinator: Command, directory: &Path) -> (Client, [Process; 2]
     (Client::new(address), [worker, coordinator])
 }
 
+/// Whether a restored job has finished, or has failed at one of the bad records in the recorded inputs.
+fn has_ended(info: &str) -> bool {
+    info.contains("State      FINISHED") || info.contains("State      FAILED") && info.contains(AT_BAD_RECORD)
+}
+
 /// Returns `weir info` of the job that such a cluster finds, when it has ended.
 fn goes_on(directory: &Path, arguments: &[&str]) -> String {
     let (user, _processes) = cluster_in(directory, arguments);
     let list = user.run(&["list"]).expect("an answer");
     let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let job = list.split_whitespace().find(is_id).unwrap_or_else(|| panic!("no job:\n{list}"));
-    let is_over = |info: &str| info.contains("State      FINISHED");
-    let info = user.until(job, Instant::now() + TIMEOUT, is_over).unwrap_or_else(|error| panic!("{error}"));
+    let info = user.until(job, Instant::now() + TIMEOUT, has_ended).unwrap_or_else(|error| panic!("{error}"));
     assert!(info.contains("Restored   from"), "{info}");
     info
 }
@@ -226,16 +233,23 @@ fn check_recorded_jobs(archives: Vec<PathBuf>, run: &str, finish: impl Fn(&Path,
 fn start_from_manifest(directory: &Path, job: &str, parallelism: &str) {
     let manifests = files_below(directory).into_iter().filter(|path| path.ends_with("manifest"));
     let newest = manifests.max().expect("a manifest");
-    let from = newest.parent().expect("its directory").display().to_string();
+    start_from(directory, job, &newest.parent().expect("its directory").display().to_string(), parallelism);
+}
+
+fn start_from(directory: &Path, job: &str, from: &str, parallelism: &str) {
     let run: &[&str] = if job.ends_with(".sql") { &["sql", "-f", job] } else { &["local", "run", job] };
-    let command = command_in(directory, &[run, &["-s", &from, "-p", parallelism]].concat());
+    let command = command_in(directory, &[run, &["-s", from, "-p", parallelism]].concat());
     // The output is named as in `scripts/record-release`. The recorded inputs have bad records.
     succeed(defining(command, &[("out", "/proc/self/cwd/out"), ("rate", "0"), DROP_BAD_RECORDS]));
 }
 
 fn go_on_from_coordinator_directory(archives: Vec<PathBuf>) {
-    check_recorded_jobs(archives, "killed", |directory, _| {
-        drop(goes_on(directory, &["--data-dir", "coordinator"]))
+    check_recorded_jobs(archives, "killed", |directory, job| {
+        let info = goes_on(directory, &["--data-dir", "coordinator"]);
+        if info.contains(AT_BAD_RECORD) {
+            let from = info.lines().find_map(|line| line.strip_prefix("Resume     start the job with -s "));
+            start_from(directory, job, from.unwrap_or_else(|| panic!("no checkpoint:\n{info}")), "2");
+        }
     });
 }
 
@@ -342,7 +356,13 @@ impl NamedJobCluster {
         // A script whose plan has changed would restart its job after the upgrade.
         assert!(apply("suspended", "-D rate=150 --dry-run").contains("'suspended' is unchanged"));
         self.run("resume suspended");
-        assert!(apply("deleted", "-D rate=0").contains("Revision 3 of 'deleted' is accepted"));
+        let with_budget = format!("-D rate=0 {BUDGET_FLAG}");
+        assert!(apply("deleted", &with_budget).contains("Revision 3 of 'deleted' is accepted"));
+        for name in ["running", "suspended"] {
+            let info = self.user.until(name, Instant::now() + TIMEOUT, has_ended).expect("it ends");
+            assert!(info.contains("Restored   from") && info.contains(AT_BAD_RECORD), "{info}");
+            apply(name, &with_budget);
+        }
         for name in ["running", "suspended", "deleted"] {
             self.ends_as_if_uninterrupted(name);
         }
@@ -391,7 +411,7 @@ fn changed_timeout_makes_a_revision_that_keeps_the_state_of_each_release() {
         std::fs::write(directory.path().join("totals.sql"), script).expect("the directory is ours");
         let cluster = NamedJobCluster::start(directory.path().join("site"), Some("east"));
         let apply = "apply -f ../totals.sql --name suspended -D out=/proc/self/cwd/out/suspended -D rate=150";
-        let said = cluster.run(apply);
+        let said = cluster.run(&format!("{apply} {BUDGET_FLAG}"));
         assert!(said.contains("of 'suspended' is accepted"), "{said}");
         cluster.ends_as_if_uninterrupted("suspended");
     }
