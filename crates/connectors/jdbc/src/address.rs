@@ -160,9 +160,8 @@ impl Url {
         };
         let mut read =
             Url { dialect, server, ssl_mode: None, schema: None, zone: None, zero_dates: ZeroDates::Null };
-        // `sslmode` comes last: in both drivers it wins over the older parameters.
         let mut parameters: Vec<_> = url.query_pairs().collect();
-        parameters.sort_by_key(|(name, _)| name.eq_ignore_ascii_case("sslmode"));
+        parameters.sort_by_key(|(name, value)| rank(name, value));
         for (name, value) in &parameters {
             // In MariaDB's driver `useSsl` checks the certificate, as `ssl` does in that of PostgreSQL.
             let is_checking = url.scheme() == "mariadb" && name.eq_ignore_ascii_case("usessl");
@@ -179,10 +178,11 @@ impl Url {
             ("sslrootcert", _) => self.server.root_certificate = Some(value.to_owned()),
             ("ssl", "" | "true") | ("sslmode", "verify_identity") => *mode = Some(SslMode::VerifyFull),
             ("ssl" | "usessl", "false") | ("sslmode", "disabled") => *mode = Some(SslMode::Disable),
-            ("usessl" | "requiressl", "true") if matches!(*mode, None | Some(SslMode::Prefer)) => {
-                *mode = Some(SslMode::Require)
+            // Asking for TLS must not check less than saying nothing.
+            ("usessl" | "requiressl", "true") => {
+                let so_far = mode.unwrap_or(SslMode::default_for(&self.server.host));
+                *mode = Some(if so_far == SslMode::Prefer { SslMode::Require } else { so_far });
             }
-            ("usessl" | "requiressl", "true") => {}
             ("requiressl" | "verifyservercertificate", "false") => *mode = mode.or(Some(SslMode::Prefer)),
             ("verifyservercertificate", "true") | ("sslmode", "verify_ca") => *mode = Some(SslMode::VerifyCa),
             ("sslmode", "allow" | "preferred") => *mode = Some(SslMode::Prefer),
@@ -208,6 +208,19 @@ impl Url {
             }
         }
         Ok(())
+    }
+}
+
+/// The order in which parameters are taken, whatever their order in the URL.
+fn rank(name: &str, value: &str) -> u8 {
+    match (name.to_ascii_lowercase().as_str(), value.eq_ignore_ascii_case("false")) {
+        // It waives the check that `useSSL=true` would ask for.
+        ("verifyservercertificate", true) => 0,
+        // It counts only if nothing asks for TLS.
+        ("requiressl", true) => 2,
+        // In both drivers it wins over the older parameters.
+        ("sslmode", _) => 3,
+        _ => 1,
     }
 }
 

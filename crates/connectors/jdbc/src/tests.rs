@@ -148,11 +148,15 @@ fn wrong_settings_are_named_without_their_secrets() {
     }
 }
 
-/// MariaDB's driver checks the certificate where that of MySQL only encrypts.
 #[test]
-fn parameters_for_tls_check_as_much_as_in_their_driver() {
+fn certificate_is_checked_unless_a_parameter_waives_it_or_the_host_is_loopback() {
     for (url, mode) in [
-        ("jdbc:mysql://db/x?useSSL=true", SslMode::Require),
+        ("jdbc:mysql://db/x?useSSL=true", SslMode::VerifyFull),
+        ("jdbc:mysql://db/x?requireSSL=true", SslMode::VerifyFull),
+        ("jdbc:mysql://db/x?requireSSL=false&useSSL=true", SslMode::VerifyFull),
+        ("jdbc:mysql://db/x?useSSL=true&verifyServerCertificate=false", SslMode::Require),
+        ("jdbc:mysql://db/x?sslMode=REQUIRED&useSSL=true", SslMode::Require),
+        ("jdbc:mysql://localhost/x?useSSL=true", SslMode::Require),
         ("jdbc:mariadb://db/x?useSsl=true", SslMode::VerifyFull),
         ("jdbc:mariadb://db/x?sslMode=verify-ca&useSsl=true", SslMode::VerifyCa),
         ("jdbc:postgresql://db/x?ssl=true", SslMode::VerifyFull),

@@ -162,7 +162,9 @@ pub const MYSQL_CDC: Connector = Connector {
 fn driver_options(table: &SqlTable<'_>) -> Result<Url> {
     let tls = ["useSSL", "requireSSL", "verifyServerCertificate", "sslMode"];
     let tls = tls.map(|name| (format!("jdbc.properties.{name}"), name));
-    let mut url = "mysql://host/database?".to_owned();
+    // What they mean depends on whether the host is loopback.
+    let is_loopback = table.option("hostname").map(SslMode::default_for) == Some(SslMode::Prefer);
+    let mut url = format!("mysql://{}/database?", if is_loopback { "localhost" } else { "host" });
     for (key, name) in tls.into_iter().chain([("server-time-zone".to_owned(), "serverTimezone")]) {
         if let Some(value) = table.option(&key) {
             url += &format!("{name}={value}&");
