@@ -62,6 +62,11 @@ impl Sample {
         }
     }
 
+    /// Drops a key that the sink deletes itself, whose absence thus shows nothing.
+    pub fn forget(&mut self, key: &[String]) {
+        self.keys.remove(key);
+    }
+
     /// Its form in checkpoints.
     pub fn text(&self) -> String {
         serde_json::json!([self.storage, self.key_columns, self.keys]).to_string()

@@ -27,6 +27,8 @@ pub struct Watch {
     /// Whether the table has rows of the job to lose.
     pub has_written: bool,
     sample: Sample,
+    /// Whether the sink's key is the one that is sampled.
+    has_sampled_key: bool,
     /// The first keys that were written; `None` once the sample was offered them. Without them, a migration
     /// soon after the start would look like a truncation.
     first_keys: Option<BTreeSet<Vec<String>>>,
@@ -50,7 +52,8 @@ impl Watch {
         let mut watch = Watch {
             has_written: saved.is_some(),
             sample: Sample::read(sample),
-            first_keys: (settings.key == table.page_key).then(BTreeSet::new),
+            has_sampled_key: settings.key == table.page_key,
+            first_keys: Some(BTreeSet::new()),
             due: Duration::ZERO,
         };
         watch.look(Some(link), table, settings, context).await?;
@@ -59,13 +62,17 @@ impl Watch {
 
     /// Notes a change of a key, which is given as its encoded line.
     pub fn note(&mut self, key: &[u8], is_addition: bool) {
-        let Some(keys) = self.first_keys.as_mut().filter(|keys| !is_addition || keys.len() < FIRST_KEYS_MAX)
-        else {
+        let has_room = self.first_keys.as_ref().is_some_and(|keys| keys.len() < FIRST_KEYS_MAX);
+        if !self.has_sampled_key || is_addition && !has_room {
             return;
-        };
+        }
         // A key with escapes is left out, since its line is not its text.
         let Some(line) = std::str::from_utf8(key).ok().filter(|line| !line.contains('\\')) else { return };
         let values: Vec<String> = line.trim_end_matches('\n').split('\t').map(str::to_owned).collect();
+        if !is_addition {
+            self.sample.forget(&values);
+        }
+        let Some(keys) = &mut self.first_keys else { return };
         if is_addition {
             keys.insert(values);
         } else {
@@ -134,5 +141,26 @@ impl Watch {
         let sample = if settings.history().is_ignored { String::new() } else { self.sample.text() };
         let id = format!("{} {sample}", table.id);
         self.has_written.then(|| save(&place(&settings.address, table), &id)).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_that_the_sink_deletes_leaves_the_sample() {
+        for (has_sampled_key, left) in [(true, r#"[["2"]]"#), (false, r#"[["1"],["2"]]"#)] {
+            let mut watch = Watch {
+                has_written: true,
+                sample: Sample::read(Some(r#"[{},"k",[["1"],["2"]]]"#)),
+                has_sampled_key,
+                first_keys: None,
+                due: Duration::ZERO,
+            };
+            watch.note(b"1\n", false);
+            watch.note(b"2\n", true);
+            assert_eq!(watch.sample.text(), format!(r#"[{{}},"k",{left}]"#));
+        }
     }
 }
