@@ -6,6 +6,7 @@
 //! |---|---|
 //! | A setting of a connector or format | `Setting::since` |
 //! | A configuration key, an operator, its setting, a choice | `weir_graph::feature_level::NEW_FEATURES` |
+//! | A function of expressions | The same |
 //! | A stored format, or a change to jobs that nobody asked for | A test of `Cluster::feature_level` |
 
 use std::fmt;

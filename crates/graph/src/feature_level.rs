@@ -7,6 +7,7 @@ use weir_core::{FeatureLevel, Value};
 
 use crate::SubmittedJob;
 use crate::config::KEEP_STEPS;
+use crate::pattern::words;
 
 /// Something in a job that no [`Setting`] declares as new.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +32,8 @@ pub enum Feature<'a> {
         /// The value, in lower case.
         value: &'a str,
     },
+    /// A built-in function of expressions.
+    Call(&'a str),
 }
 
 /// Features, each with the level that it needs.
@@ -40,6 +43,7 @@ pub type FeatureLevels = [(Feature<'static>, FeatureLevel)];
 pub const NEW_FEATURES: &FeatureLevels = &[
     // The leader removes this key before it stores the job, so no other process has to know it.
     (Feature::ConfigKey(KEEP_STEPS), FeatureLevel::V0_3),
+    (Feature::Call("sql_exact_decimal"), FeatureLevel::V0_4),
 ];
 
 /// A field of a job that needs a higher level than the cluster has.
@@ -77,6 +81,9 @@ impl LevelCheck<'_> {
         for operator in &job.operators {
             self.require(&operator.uid, "kind".to_owned(), self.since(Feature::Kind(&operator.kind)));
             self.check_settings(&operator.uid, "", &operator.kind, &operator.settings);
+            for (name, value) in &operator.settings {
+                self.require(&operator.uid, name.clone(), self.since_of_calls(value));
+            }
         }
         self.found
     }
@@ -102,6 +109,20 @@ impl LevelCheck<'_> {
             } else if inner.contains_key("format") {
                 self.check_settings(uid, &format!("{field}."), kind, inner);
             }
+        }
+    }
+
+    /// The highest level among the functions that any text in a value calls.
+    fn since_of_calls(&self, value: &Value) -> Option<FeatureLevel> {
+        match value {
+            Value::Text(text) => {
+                let words = words::split(text);
+                let calls = words.windows(2).filter(|pair| pair[1].is("("));
+                calls.filter_map(|pair| self.since(Feature::Call(&pair[0].text.to_lowercase()))).max()
+            }
+            Value::List(items) => items.iter().filter_map(|item| self.since_of_calls(item)).max(),
+            Value::Map(fields) => fields.values().filter_map(|field| self.since_of_calls(field)).max(),
+            _ => None,
         }
     }
 
@@ -151,6 +172,7 @@ mod tests {
     const FEATURES: &FeatureLevels = &[
         (Feature::ConfigKey("new.key"), NEW),
         (Feature::Kind("new_kind"), NEW),
+        (Feature::Call("new_function"), NEW),
         (Feature::Setting { kind: "join", name: "hint" }, NEW),
         (Feature::Choice { kind: "files", name: "path", value: "stdin" }, NEW),
     ];
@@ -182,6 +204,15 @@ mod tests {
         assert_eq!(refused_of("files", &[("key_format", key_format)]), ["key_format.quote"]);
         let table = Value::from([("kind", Value::from("file")), ("encoding", Value::from("x"))]);
         assert_eq!(refused_of("lookup", &[("table", table)]), ["table.encoding"]);
+    }
+
+    #[test]
+    fn call_of_a_new_function_needs_its_level_at_any_depth() {
+        let call = || Value::from("1 < new_function(s)");
+        assert_eq!(refused_of("filter", &[("where", call())]), ["where"]);
+        let nested = Value::List(vec![Value::from([("left", call())])]);
+        assert_eq!(refused_of("join", &[("on", nested)]), ["on"]);
+        assert!(refused_of("filter", &[("where", "new_function = 'new_function(s)'".into())]).is_empty());
     }
 
     #[test]
