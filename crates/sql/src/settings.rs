@@ -280,6 +280,16 @@ mod tests {
     }
 
     #[test]
+    fn endpoint_of_s3_is_followed_by_its_name_in_hadoop_and_other_file_systems_warn() {
+        let (mut settings, at) = (SessionSettings::default(), Position::default());
+        assert_eq!(settings.set("fs.s3a.endpoint", "https://store.example", at).unwrap(), None);
+        assert_eq!(settings.job_config()["s3.endpoint"], Value::from("https://store.example"));
+        for key in ["fs.oss.endpoint", "presto.s3.endpoint"] {
+            assert!(settings.set(key, "x", at).unwrap().is_some(), "{key}");
+        }
+    }
+
+    #[test]
     fn keys_of_rocksdb_take_any_value_and_warn_unless_it_has_an_effect() {
         for (key, value, has_effect) in [
             ("state.backend.rocksdb.thread.num", "4", true),

@@ -96,12 +96,14 @@ const OWN: [(&str, Takes); 31] = [
     ("table.dml-sync", BOOLEAN),
 ];
 
-/// Older names of Flink, and the names that they stand for.
-const OLDER: [(&str, &str); 11] = [
+/// Older and other names of Flink, and the names that they stand for.
+const OLDER: [(&str, &str); 13] = [
     ("execution.buffer-timeout", "execution.buffer-timeout.interval"),
     ("execution.savepoint.ignore-unclaimed-state", IGNORE_UNCLAIMED),
     ("execution.savepoint.path", RESTORE_PATH),
     ("execution.type", RUNTIME_MODE),
+    ("fs.s3a.endpoint", "s3.endpoint"),
+    ("fs.s3a.path.style.access", "s3.path-style-access"),
     ("restart-strategy", "restart-strategy.type"),
     ("s3.path.style.access", "s3.path-style-access"),
     ("state.checkpoints.dir", "execution.checkpointing.dir"),
@@ -112,8 +114,9 @@ const OLDER: [(&str, &str); 11] = [
 ];
 
 /// Other keys of Flink, by what they begin with.
-const OF_FLINK: [(&[&str], Takes); 10] = [
+const OF_FLINK: [(&[&str], Takes); 11] = [
     (&["connector.iceberg."], Takes::Ignored("give the option to the table, or in an OPTIONS hint")),
+    (&["fs.", "presto.s3."], Takes::Ignored("the keys for object stores begin with s3., gs. and azure.")),
     (&["s3.access", "s3.secret"], Takes::Refused("credentials come from the environment of the workers")),
     (&["table.exec.emit."], Takes::Refused("the keys are allow-lateness, early-fire.* and late-fire.*")),
     (
