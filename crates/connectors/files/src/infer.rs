@@ -125,6 +125,10 @@ pub fn infer_table_with(
             let columns = found.map(|found| found.columns()).unwrap_or_default();
             text_columns = TextColumns::of_csv(&columns, &samples);
             is_partial = sample.may_be_partial(&samples);
+            // Without this setting a worker of 0.3 takes `n/a` among numbers for a bad record.
+            if !text_columns.guessed_types.is_empty() || is_partial {
+                options.push(("weir.source.usual_nulls", "true".to_owned()));
+            }
             columns
         }
     };
@@ -334,6 +338,15 @@ mod tests {
             columns.chain(delimiter).chain(table.partitioned_by).collect::<Vec<_>>().join(", ")
         });
         text.unwrap_or_else(|reason| reason.replace(&root, ""))
+    }
+
+    #[test]
+    fn words_for_null_get_the_setting_that_an_older_worker_needs() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("a.csv");
+        std::fs::write(&file, "id,n\n1,5\n2,n/a\n3,7\n4,8\n").expect("writes");
+        let table = infer_table(&file.display().to_string(), &BTreeMap::new()).expect("it has columns");
+        assert_eq!(table.options["weir.source.usual_nulls"], "true");
     }
 
     fn each(name: &str, texts: &[&str]) -> String {

@@ -114,6 +114,10 @@ impl Session {
                 column.sql_type = guessed.clone();
             }
         }
+        // A job has this setting only if it may need it.
+        if !found.is_partial && found.guessed_types.keys().all(|name| texts.contains(name)) {
+            options.remove("weir.source.usual_nulls");
+        }
         let mut patterns = found.date_patterns.clone();
         patterns.retain(|name, _| !texts.contains(name));
         if !patterns.is_empty() {
