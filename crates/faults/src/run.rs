@@ -432,14 +432,23 @@ fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
 fn orphans(place: &Path) -> Vec<String> {
     let begun = Instant::now();
     loop {
-        let mut left: Vec<PathBuf> = files_below(place);
-        // Kept dead letters outlive their job.
-        left.retain(|path| !path.ancestors().nth(2).is_some_and(|above| above.ends_with("dead-letters")));
+        let left = unowned(&files_below(place));
         if left.is_empty() || begun.elapsed() > SWEPT_WITHIN {
             return left.iter().take(5).map(|path| path.display().to_string()).collect();
         }
         std::thread::sleep(TICK);
     }
+}
+
+/// The files of a store that must not outlive their job. Kept dead letters may, and so may the complete
+/// savepoint of a stop.
+fn unowned(files: &[PathBuf]) -> Vec<PathBuf> {
+    let is_letter = |path: &Path| path.ancestors().nth(2).is_some_and(|of| of.ends_with("dead-letters"));
+    let is_savepoint = |directory: &Path| {
+        directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with("savepoint-"))
+            && files.contains(&directory.join("manifest"))
+    };
+    files.iter().filter(|path| !is_letter(path) && !path.ancestors().any(is_savepoint)).cloned().collect()
 }
 
 /// Who has led in which term, by the logs of the coordinators: complete, where metrics are samples.
@@ -454,4 +463,16 @@ fn leaders(data: &Path) -> Vec<(u64, String)> {
         leaders.extend(terms.map(|term| (term, name.clone())));
     }
     leaders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn complete_savepoint_and_kept_letters_are_no_orphans() {
+        let owned = ["s/savepoint-a-1/manifest", "s/savepoint-a-1/data/x", "s/dead-letters/a/1.jsonl"];
+        let orphans = ["s/savepoint-a-2/data/x", "s/a/1/chk-3/manifest"].map(PathBuf::from);
+        assert_eq!(unowned(&[&owned.map(PathBuf::from)[..], &orphans[..]].concat()), orphans);
+    }
 }

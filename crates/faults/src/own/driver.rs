@@ -121,7 +121,7 @@ impl Driver {
         })
     }
 
-    /// Stops it, with a savepoint if there is a directory for one.
+    /// Stops it as `weir stop` does, with `savepoints` as the directory of its savepoint.
     pub(super) async fn stop(&self, savepoints: Option<&Path>) -> anyhow::Result<()> {
         let mut client = connect(&self.coordinators).await?;
         let directory = savepoints.map(Path::to_string_lossy);
