@@ -213,6 +213,8 @@ describe("pages", () => {
     await page.getByRole("link", { name: "Last minute" }).click();
     await see("iberia");
     await order("Stop", "Stop job");
+    await see("Its savepoint is at");
+    await press("Close");
     await see("Has finished");
   });
 
