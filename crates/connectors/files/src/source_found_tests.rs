@@ -276,6 +276,31 @@ fn watched_file_that_grows_after_its_end_fails_the_job_until_its_rest_has_a_new_
     });
 }
 
+#[test]
+fn watched_file_without_text_has_not_changed_until_it_gets_some() {
+    let empty = gzip("");
+    for (name, bytes, later) in [
+        ("a.json.gz", &empty[..], gzip(&lines(0..1))),
+        ("a.json.gz", &[][..], gzip(&lines(0..1))),
+        ("a.json", &b"\xff\xfe"[..], lines(0..1).into_bytes()),
+    ] {
+        let directory = directory(&[(name, bytes)]);
+        let bounded = settings(directory.path(), &more(&[JSON]));
+        let watching = settings(directory.path(), &more(&[JSON, ("watch", "1 s")]));
+        runtime().block_on(async {
+            let mut finished = splits(&bounded, 1).await.expect("lists");
+            let opened = FileSource.reader(context(&bounded, finished.clone(), 100)).await;
+            let mut reader = opened.expect("opens");
+            while !matches!(reader.next().await.expect("reads"), SourceEvent::EndOfInput) {}
+            finished[0].position = reader.positions().expect("has one").remove(0).position;
+            let missed = || FileSource.configured(&watching).missed_input(finished.clone());
+            assert!(missed().await.expect("looks").is_none(), "{bytes:?}");
+            std::fs::write(directory.path().join(name), &later).expect("writes");
+            assert!(missed().await.expect("looks").is_some(), "{bytes:?}");
+        });
+    }
+}
+
 /// The environment of a process is a file, and has the secrets of whoever runs it.
 #[cfg(target_os = "linux")]
 #[test]

@@ -2,13 +2,16 @@
 //! `watch` it looks for no new one. Blocks its thread.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 
 use weir_connector_api::{OperatorError, Result, Split};
 use weir_s3::address::is_bucket;
 
 use crate::compression::Compression;
 use crate::confine::check_split;
+use crate::encoding::as_utf8;
 use crate::enumerate::{FilePiece, NOT_FOUND, discover, files, listed_objects};
+use crate::input::Reading;
 use crate::position::{FilePosition, file_changed};
 use crate::settings::{Format, SourceSettings};
 
@@ -41,11 +44,26 @@ fn changed_files(
             && read.encoding.is_none()
             && settings.compression_of(piece.path.as_ref()) == Compression::None;
         let read_bytes = read.size_bytes.max(read.offset.filter(|_| is_plain).unwrap_or_default());
-        if size_bytes != read_bytes && size_bytes != read.size_bytes {
+        let is_other = size_bytes != read_bytes && size_bytes != read.size_bytes;
+        if is_other && (read.size_bytes > 0 || has_text(settings, &piece)) {
             changed.push(ChangedFile { path: piece.path, read_bytes, size_bytes });
         }
     }
     Ok(changed)
+}
+
+/// Whether a reader would get any bytes. A file without text notes no size, although its compression or byte
+/// order mark gives it one. After an error, the next look decides.
+fn has_text(settings: &SourceSettings, piece: &FilePiece) -> bool {
+    let compression = settings.compression_of(piece.path.as_ref());
+    let first_byte = || -> std::io::Result<usize> {
+        let mut input = compression.reader(settings.storage.input(piece).open(Reading::InOrder)?)?;
+        if let Some(declared) = settings.encoding {
+            input = as_utf8(input, declared)?.0;
+        }
+        input.read(&mut [0])
+    };
+    first_byte().is_ok_and(|count| count > 0)
 }
 
 /// The failure of a source with `watch` if a finished file has changed. To read on would be wrong for a file
