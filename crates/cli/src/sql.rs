@@ -160,7 +160,7 @@ impl Runner {
         let restore = self.options.restore.clone();
         self.run_script(&name, &text, &restore).await?;
         for job_id in std::mem::take(&mut self.unbounded) {
-            self.follow(&job_id).await?;
+            self.follow(&job_id, &[]).await?;
         }
         Ok(())
     }
@@ -289,17 +289,16 @@ impl Runner {
         }
         match (self.options.detached, waits) {
             (true, _) => {}
-            (false, true) => {
-                let ended = self.follow(&job_id).await?;
-                query::print_advice_on_types(&ended, &job.sampled_files);
-            }
+            (false, true) => self.follow(&job_id, &job.sampled_files).await?,
             (false, false) => self.unbounded.push(job_id),
         }
         Ok(())
     }
 
-    /// Waits for a job, and returns it if it has finished.
-    async fn follow(&mut self, job_id: &str) -> anyhow::Result<weir_proto::v1::JobDetails> {
+    /// Waits for a job. The types of `sampled_files` were guessed.
+    ///
+    /// **Errors**: the job did not finish.
+    async fn follow(&mut self, job_id: &str, sampled_files: &[String]) -> anyhow::Result<()> {
         let outlives_script = self.options.coordinator.is_some() && !self.is_shell;
         let on_signal = if outlives_script { OnSignal::Leave } else { OnSignal::Cancel };
         let address = self.cluster.address().await?;
@@ -308,7 +307,8 @@ impl Runner {
             ended = follow_leaders(client, (job_id, &address), &mut self.signals, on_signal) => ended?,
             error = self.cluster.broken() => return Err(error),
         };
-        print_outcome(&ended, self.options.summary.as_deref())?;
-        Ok(ended)
+        let outcome = print_outcome(&ended, self.options.summary.as_deref());
+        query::print_advice_on_types(&ended, sampled_files);
+        outcome
     }
 }

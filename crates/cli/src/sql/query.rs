@@ -86,7 +86,9 @@ pub(super) async fn show(
         _ => Ending::BrokenOff,
     }));
     let ended = query.close(&end, END_TIMEOUT).await;
-    if !matches!(end, Ok(End::Broken(_))) {
+    if let Some(failed) = ended.as_ref().filter(|job| job.failure.is_some()) {
+        print_advice_on_types(failed, sampled_files);
+    } else if !matches!(end, Ok(End::Broken(_))) {
         // The rows that were shown of a cancelled query can have gaps too.
         let job = if ended.is_some() { ended.clone() } else { query.ended(END_TIMEOUT).await };
         let job = job.filter(|job| job.failure.is_none()).inspect(print_warning);
@@ -107,9 +109,10 @@ pub(super) async fn show(
     }
 }
 
-/// Says how to keep the rows that a job has lost, if it reads files whose types were guessed from a sample.
+/// Says how to keep the bad records of a job, if it reads files whose types were guessed from a sample.
 pub(super) fn print_advice_on_types(job: &v1::JobDetails, sampled_files: &[String]) {
-    if job.bad_records == 0 {
+    let has_failed_at_one = job.failure.as_ref().is_some_and(|cause| cause.code.starts_with("bad-record-"));
+    if job.bad_records == 0 && !has_failed_at_one {
         return;
     }
     for path in sampled_files {

@@ -7,13 +7,17 @@ const PAYMENTS: &str =
 
 /// Runs a script beside `a.csv`. Returns the rows of its results with their headers, and standard error.
 fn run(file: &str, script: &str) -> (Vec<String>, String) {
+    run_to(true, file, script)
+}
+
+fn run_to(is_success: bool, file: &str, script: &str) -> (Vec<String>, String) {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("a.csv"), file).expect("write the file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
     command.args(["sql", "-e", script]).current_dir(directory.path()).env_remove("RUST_LOG");
     let output = command.stdin(Stdio::null()).output().expect("weir runs");
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{errors}");
+    assert_eq!(output.status.success(), is_success, "{errors}");
     let shown = String::from_utf8(output.stdout).expect("text");
     let row = |line: &str| Vec::from_iter(line.trim_matches('|').split('|').map(str::trim)).join(",");
     (shown.lines().filter(|line| line.starts_with('|')).map(row).collect(), errors)
@@ -43,13 +47,13 @@ fn stray_cell_beyond_the_sample_keeps_its_row_where_it_is_only_shown() {
 }
 
 #[test]
-fn stray_cell_beyond_the_sample_costs_its_row_only_in_a_column_that_needs_its_type() {
+fn stray_cell_beyond_the_sample_fails_a_query_only_in_a_column_that_needs_its_type() {
     let filled = format!("2,2,{}\n", "x".repeat(10_000)).repeat(110);
     let file = format!("n,m,s\nn/a,n/a,first\n{filled}10,pending,last\n");
     let (rows, errors) = run(&file, "WITH t (s) AS (SELECT n FROM 'a.csv') SELECT MAX(s) AS top FROM t");
     assert_eq!(rows, ["top", "10"], "{errors}");
     assert!(!errors.contains("sample"), "{errors}");
-    let (_, errors) = run(&file, "SET 'dead-letters.budget.share' = '100%'; SELECT MAX(m) FROM 'a.csv'");
+    let (_, errors) = run_to(false, &file, "SELECT MAX(m) FROM 'a.csv'");
     for part in ["line 113: column 'm'", "'pending'", "as STRING", "SHOW CREATE TABLE 'a.csv'"] {
         assert!(errors.contains(part), "{part} is not in:\n{errors}");
     }
