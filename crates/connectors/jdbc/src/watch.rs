@@ -29,8 +29,8 @@ pub struct Watch {
     sample: Sample,
     /// Whether the sink's key is the one that is sampled.
     has_sampled_key: bool,
-    /// The first keys that were written; `None` once the sample was offered them. Without them, a migration
-    /// soon after the start would look like a truncation.
+    /// The first keys that were written; `None` once the sample was offered them. Without them, a truncation
+    /// soon after the start would look like a migration.
     first_keys: Option<BTreeSet<Vec<String>>>,
     /// The monotonic time of the next sample.
     pub due: Duration,
@@ -82,7 +82,7 @@ impl Watch {
 
     /// Takes a sample if one is due. After a failure the old one stays, so the next look misses nothing.
     ///
-    /// **Errors**: the table of a keyed sink has new storage, and is not known to have kept its rows.
+    /// **Errors**: the table of a keyed sink has new storage, and none of the sampled keys.
     pub async fn look(
         &mut self,
         link: Option<Link>,
@@ -105,7 +105,8 @@ impl Watch {
         let change = tokio::time::timeout(PATIENCE, renewing).await;
         // Rows wait meanwhile, so samples get at most a hundredth of the time.
         self.due = now + INTERVAL.max(context.clock.monotonic().saturating_sub(now).min(PATIENCE) * 100);
-        let has_new_storage = matches!(change, Ok(Ok(Change::Emptied | Change::Doubtful)));
+        // A doubt must not stop a job: a harmless rewrite of the table often finds a sampled key deleted.
+        let is_emptied = matches!(change, Ok(Ok(Change::Emptied)));
         let what = match change {
             Ok(Ok(Change::Emptied)) => "was replaced or truncated",
             Ok(Ok(Change::Doubtful)) => "was replaced, truncated or rebuilt",
@@ -119,7 +120,7 @@ impl Watch {
                 return Ok(());
             }
         };
-        if self.has_written && has_new_storage && !settings.key.is_empty() {
+        if self.has_written && is_emptied && !settings.key.is_empty() {
             return settings.history().stop(table, what);
         }
         if self.has_written {
