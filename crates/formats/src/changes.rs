@@ -14,10 +14,8 @@
 //!
 //! **Source**: <https://debezium.io/documentation/reference/stable/connectors/postgresql.html>
 
-use std::collections::HashSet;
-use std::hash::BuildHasher;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 
 use arrow_schema::{Field, Schema, SchemaRef};
 use weir_core::batch::change_field;
@@ -45,8 +43,6 @@ pub const UNUSABLE_EVENT: &str = "change-event-unusable";
 const NO_OLD_ROW: &str = "an update or deletion lacks the values of the old row, so it cannot be retracted: \
     declare the table's key ('key', in SQL a PRIMARY KEY), and start the job without state. If there is no \
     key, give the table REPLICA IDENTITY FULL, and start from a new snapshot";
-/// How many rows of a table without a key are remembered to recognize a deletion that has only a key.
-const RECENT_ROWS_MAX: usize = 50_000;
 /// Not every event shows whether its nulls and zeros are values.
 const DELETION_NEEDS_ROW: &str = "a row of a table without a key is deleted. Results are wrong unless the \
     event has the whole old row, and by default PostgreSQL sends only its key: declare the table's key \
@@ -146,39 +142,6 @@ pub(crate) struct Change<'c> {
     pub(crate) after: Option<&'c mut [Cell]>,
 }
 
-/// What was added to a table without a key. A deletion with a value only in the first column may be a whole
-/// row, or a key among nulls. It is a key if a row with that value and further ones was added.
-#[derive(Debug, Default)]
-struct RecentRows {
-    /// Hashes of the values of the first column.
-    first_values: HashSet<u64>,
-    /// Whether a row had no further value, so that such a deletion proves nothing.
-    has_bare_row: bool,
-}
-
-impl RecentRows {
-    /// The hash of a row's first value, and whether that is its only one.
-    fn outline(&self, event: &[u8], row: &[Cell]) -> Option<(u64, bool)> {
-        let (first, others) = row.split_first().filter(|(first, _)| first.content == Content::Other)?;
-        let hash = self.first_values.hasher().hash_one(&event[first.start..first.end]);
-        Some((hash, others.iter().all(|cell| cell.content != Content::Other)))
-    }
-
-    fn add(&mut self, event: &[u8], row: &[Cell]) {
-        let Some((hash, is_bare)) = self.outline(event, row) else { return };
-        if self.first_values.len() >= RECENT_ROWS_MAX {
-            self.first_values.clear();
-        }
-        self.first_values.insert(hash);
-        self.has_bare_row |= is_bare;
-    }
-
-    fn is_only_key(&self, event: &[u8], row: &[Cell]) -> bool {
-        let is_known_key = |(hash, is_bare): (u64, bool)| is_bare && self.first_values.contains(&hash);
-        !self.has_bare_row && self.outline(event, row).is_some_and(is_known_key)
-    }
-}
-
 /// The columns of a table of changes.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangeTable {
@@ -187,7 +150,6 @@ pub(crate) struct ChangeTable {
     /// Per column: whether it is `NOT NULL`.
     required: Vec<bool>,
     deletion_warning: Arc<Once>,
-    recent_rows: Arc<Mutex<RecentRows>>,
 }
 
 impl ChangeTable {
@@ -200,7 +162,6 @@ impl ChangeTable {
             key: key.iter().filter_map(|name| changelog.index_of(name).ok()).collect(),
             required: columns.iter().map(|field| !field.is_nullable()).collect(),
             deletion_warning: Arc::new(Once::new()),
-            recent_rows: Arc::default(),
         }
     }
 
@@ -222,7 +183,7 @@ impl ChangeTable {
         let mut add = |kind, cells: &[Cell]| self.add_row((kind, cells), columns, &mut read);
         let Change { operation, before, after } = change;
         if self.key.is_empty() {
-            self.check_old_row(event, operation, before.as_deref(), after.as_deref())?;
+            self.check_old_row(operation, before.as_deref())?;
         }
         if operation == Operation::Delete {
             let before = before.ok_or("a deletion without 'before': give the table a REPLICA IDENTITY")?;
@@ -249,22 +210,15 @@ impl ChangeTable {
         add(ChangeKind::UpdateAfter, after)
     }
 
-    /// Checks that a change of a table without a key has the row that it retracts, and notes the new row.
-    fn check_old_row(
-        &self,
-        event: &[u8],
-        operation: Operation,
-        before: Option<&[Cell]>,
-        after: Option<&[Cell]>,
-    ) -> Result<(), ValueFault> {
-        let mut recent_rows = self.recent_rows.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Checks that a change of a table without a key has the row that it retracts.
+    fn check_old_row(&self, operation: Operation, before: Option<&[Cell]>) -> Result<(), ValueFault> {
         let lacks_required = |row: &[Cell]| {
             let is_missing = |cell: &Cell| matches!(cell.content, Content::Absent | Content::Null);
             row.iter().zip(&self.required).any(|(cell, is_required)| *is_required && is_missing(cell))
         };
         let lacks_old_row = match (operation, before) {
             (Operation::Insert, _) | (Operation::Update, Some(_)) => false,
-            (Operation::Delete, Some(row)) => lacks_required(row) || recent_rows.is_only_key(event, row),
+            (Operation::Delete, Some(row)) => lacks_required(row),
             (_, None) => true,
         };
         if lacks_old_row {
@@ -272,8 +226,6 @@ impl ChangeTable {
         }
         if operation == Operation::Delete {
             self.deletion_warning.call_once(|| tracing::warn!("{DELETION_NEEDS_ROW}"));
-        } else if let Some(row) = after {
-            recent_rows.add(event, row);
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ const CODE: &str = "bad-record-debezium";
 /// Decodes the messages of a run from the `first` on, as [`Decode::decode`] does. Returns how many rows each
 /// value gave that was not bad.
 ///
-/// **Errors**: internal ones.
+/// **Errors**: an event cannot be applied; internal ones.
 pub fn decode(
     decoder: &mut dyn Decode,
     (run, first): (&FetchedRun, usize),
@@ -48,7 +48,10 @@ pub fn decode(
         if rows >= rows_max || decoder.is_large() || bad_count >= BAD_TEXTS_MAX {
             break;
         }
-        decoder.decode(&run.lines[..run.place(number).end], at, rows_max, bad)?;
+        decoder.decode(&run.lines[..run.place(number).end], at, rows_max, bad).map_err(|mut error| {
+            error.message = format!("offset {}: {}", run.messages[number].offset, error.message);
+            error
+        })?;
         if bad.len() == bad_count {
             counts.push(decoder.rows() - rows);
         }

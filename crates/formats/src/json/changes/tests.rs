@@ -237,7 +237,8 @@ fn changed_key_retracts_the_old_row_and_a_table_without_a_key_every_one() {
 fn change_without_its_old_row_stops_until_the_key_is_declared() {
     let created = r#"{"op":"c","after":{"id":1,"name":"a"}}"#;
     let bare = r#"{"op":"d","before":{"id":1,"name":null}}"#;
-    let (declared, stop) = (["id INT", "name STRING"], "stop: an update or deletion lacks the values");
+    let declared = ["id INT", "name STRING NOT NULL"];
+    let stop = "stop: an update or deletion lacks the values";
     for (change, row) in [
         (bare, r#"-D {"id":1,"name":null}"#),
         (r#"{"op":"d","before":{"id":1}}"#, r#"-D {"id":1,"name":null}"#),
@@ -248,9 +249,7 @@ fn change_without_its_old_row_stops_until_the_key_is_declared() {
         assert_eq!(found.lines().last(), Some(row));
     }
     assert!(read(Envelope::Debezium, &declared, &[], &[r#"{"op":"d"}"#]).starts_with(stop));
-    assert!(read(Envelope::Debezium, &["id INT", "name STRING NOT NULL"], &[], &[bare]).starts_with(stop));
-    let with_null = [created, r#"{"op":"c","after":{"id":1,"name":null}}"#, bare];
-    let found = read(Envelope::Debezium, &declared, &[], &with_null);
+    let found = read(Envelope::Debezium, &["id INT", "name STRING"], &[], &[created, bare]);
     assert_eq!(found.lines().last(), Some(r#"-D {"id":1,"name":null}"#));
 }
 
