@@ -420,7 +420,7 @@ impl VertexRecord {
 }
 
 /// Whether nothing takes the dead letters of the operator.
-pub(super) fn drops_bad_records(operator: &PlannedOperator) -> bool {
+pub(crate) fn drops_bad_records(operator: &PlannedOperator) -> bool {
     operator.routes.iter().all(|route| route.output != OutputTag::DeadLetter)
 }
 

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use weir_core::{EventTime, JobId, Value};
-use weir_graph::JobPlan;
 use weir_graph::bad_records::{SHARE_OF_REPLAYS, needs_every_record};
 use weir_graph::config::{BUDGET_KEYS, BUDGET_SHARE};
+use weir_graph::plan::PlannedRole;
 use weir_graph::rebuild::{CEILING, NO_CEILING, PAUSED};
+use weir_graph::{JobPlan, PlannedOperator};
 use weir_proto::{convert, v1};
 
 use super::design::{Design, Stored};
 use super::scope::{self, Uids, settings_of};
 use crate::job::master::CoordinatorContext;
+use crate::job::record::drops_bad_records;
 use crate::job::submit::{PreparedJob, RestorePoint, foreign, plan};
 use crate::meta::Origin;
 use crate::named::stand_ins::{muted, reconciling};
@@ -45,7 +47,10 @@ async fn helper(
     // The serving run has spent its error budget on the bad records of the history already.
     graph.config.retain(|key, _| !key.starts_with("job.autoscaler.") && !key.starts_with(BUDGET_KEYS));
     let registry = &context.registry;
-    if !needs_every_record(revision, |source| registry.is_source_bounded(&source.kind, &source.settings)) {
+    let is_bounded = |source: &PlannedOperator| registry.is_source_bounded(&source.kind, &source.settings);
+    // The sink of dead letters is not among the operators that are rebuilt.
+    let takes_letters = !revision.operators_in(PlannedRole::Source).all(drops_bad_records);
+    if takes_letters || !needs_every_record(revision, is_bounded) {
         graph.config.insert(BUDGET_SHARE.to_owned(), SHARE_OF_REPLAYS.to_owned());
     }
     graph.config.insert("execution.checkpointing.aligned-checkpoint-timeout".to_owned(), "0".to_owned());
