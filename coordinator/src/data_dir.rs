@@ -10,6 +10,10 @@ use crate::error::CoordinatorError;
 
 /// The file that holds the last term.
 const TERM: &str = "term";
+const LOCK: &str = "coordinator.lock";
+/// What a coordinator keeps at the top of its data directory.
+const OWN_DIRECTORIES: [&str; 4] = ["archive", "checkpoints", "jobs", "log"];
+const OWN_FILES: [&str; 6] = ["audit.jsonl", "audit.1.jsonl", LOCK, "peers", "reserve", TERM];
 
 /// Leadership over a data directory, until this value is dropped.
 #[derive(Debug)]
@@ -40,25 +44,31 @@ pub(crate) fn lock(data_dir: &Path) -> Result<File, CoordinatorError> {
         move |source| CoordinatorError::DataDir { path, source }
     };
     weir_durable::create_private_directory(data_dir).map_err(failed(data_dir))?;
-    let lock_path = data_dir.join("coordinator.lock");
-    let lock = File::create(&lock_path).map_err(failed(&lock_path))?;
+    let lock_path = data_dir.join(LOCK);
+    let lock =
+        weir_durable::private_file(&lock_path).append(true).open(&lock_path).map_err(failed(&lock_path))?;
     match lock.try_lock() {
-        Ok(()) => close_own_directories(data_dir).map(|()| lock).map_err(failed(data_dir)),
+        Ok(()) => close_own_entries(data_dir).map(|()| lock).map_err(failed(data_dir)),
         Err(TryLockError::WouldBlock) => Err(CoordinatorError::DataDirInUse { path: data_dir.to_owned() }),
         Err(TryLockError::Error(source)) => Err(failed(&lock_path)(source)),
     }
 }
 
-/// Closes what has secrets or rows to other users. The data directory itself may hold files of others.
-fn close_own_directories(data_dir: &Path) -> std::io::Result<()> {
+/// Closes Weir's files and directories to other users. The data directory itself may hold files of others.
+fn close_own_entries(data_dir: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(data_dir)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let name = name.split_once(".taken-over").map_or(&*name, |(first, _)| first);
-        if ["archive", "checkpoints", "jobs", "log"].contains(&name)
+        if OWN_DIRECTORIES.contains(&name)
             && let Err(error) = weir_durable::close_directory(&path)
         {
             tracing::warn!("other users may read {}: run `chmod 700` as its owner ({error})", path.display());
+        }
+        if OWN_FILES.contains(&name)
+            && let Err(error) = weir_durable::close_file(&path)
+        {
+            tracing::warn!("other users may read {}: run `chmod 600` as its owner ({error})", path.display());
         }
     }
     Ok(())
@@ -96,7 +106,7 @@ fn last_term(path: &Path) -> std::io::Result<u64> {
 fn next_term(path: &Path) -> std::io::Result<u64> {
     let last = last_term(path)?;
     let term = last.checked_add(1).ok_or_else(|| std::io::Error::other("no term is left"))?;
-    weir_durable::replace(path, format!("{term}\n").as_bytes())?;
+    weir_durable::replace_private(path, format!("{term}\n").as_bytes())?;
     Ok(term)
 }
 
@@ -125,6 +135,22 @@ mod tests {
         let _lock = lock(dir.path()).expect("the directory is free");
         let modes = paths.map(|path| fs::metadata(path).expect("is there").permissions().mode() & 0o777);
         assert_eq!(modes, [0o755, 0o755, 0o700, 0o700, 0o700]);
+    }
+
+    #[test]
+    fn own_files_in_an_open_directory_are_private() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).expect("opens");
+        let paths = ["foreign", "audit.jsonl", "audit.1.jsonl", LOCK, TERM].map(|name| dir.path().join(name));
+        for path in &paths[..3] {
+            fs::write(path, "").expect("writes");
+            fs::set_permissions(path, fs::Permissions::from_mode(0o644)).expect("opens");
+        }
+        let _leadership = Leadership::acquire(dir.path()).expect("the directory is free");
+        let modes = paths.map(|path| fs::metadata(path).expect("is there").permissions().mode() & 0o777);
+        assert_eq!(modes, [0o644, 0o600, 0o600, 0o600, 0o600]);
     }
 
     #[test]

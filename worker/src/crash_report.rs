@@ -90,7 +90,9 @@ pub fn write_crashes(data_dir: &Path) -> io::Result<()> {
 pub fn take_over(from: &Path, to: &Path) -> io::Result<()> {
     match std::fs::read(from.join(FILE_NAME)) {
         Ok(lines) if lines.is_empty() => Ok(()),
-        Ok(lines) => File::options().create(true).append(true).open(to.join(FILE_NAME))?.write_all(&lines),
+        Ok(lines) => {
+            File::options().create(true).append(true).mode(0o600).open(to.join(FILE_NAME))?.write_all(&lines)
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }

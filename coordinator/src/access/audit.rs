@@ -2,7 +2,7 @@
 //! log. It is not replicated, because strangers could then fill the replicated log.
 
 use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -90,7 +90,7 @@ impl AuditLog {
             std::fs::rename(path, older)?;
         }
         let line = serde_json::to_string(entry)? + "\n";
-        OpenOptions::new().create(true).append(true).open(path)?.write_all(line.as_bytes())
+        weir_durable::private_file(path).append(true).open(path)?.write_all(line.as_bytes())
     }
 
     /// The last entries, newest first. Blocks its thread.
@@ -129,6 +129,16 @@ fn read(line: &[u8]) -> Option<AuditEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_file_is_private() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let directory = tempfile::tempdir().expect("a directory");
+        AuditLog::new(directory.path()).write(AuditEntry::default());
+        let file = directory.path().join("audit.jsonl").metadata().expect("is there");
+        assert_eq!(file.permissions().mode() & 0o777, 0o600);
+    }
 
     #[test]
     fn strangers_cannot_push_orders_out() {

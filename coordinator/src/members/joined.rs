@@ -63,7 +63,7 @@ pub(crate) async fn follow(
         if wanted != written {
             let (file, line) = (path.clone(), wanted.as_ref().map(|options| format!("{options}\n")));
             let write = weir_blocking::spawn(move || match line {
-                Some(line) => weir_durable::replace(&file, line.as_bytes()),
+                Some(line) => weir_durable::replace_private(&file, line.as_bytes()),
                 None => weir_durable::remove(&file),
             });
             let result = write.await.unwrap_or_else(|panic| Err(io::Error::other(panic)));

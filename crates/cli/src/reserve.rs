@@ -57,7 +57,7 @@ fn release(path: &Path) -> io::Result<()> {
 
 /// Not synced: a file that a power cut has shortened grows again.
 fn renew(path: &Path, free_bytes: u64) -> io::Result<()> {
-    let mut file = File::options().create(true).append(true).open(path)?;
+    let mut file = weir_durable::private_file(path).append(true).open(path)?;
     let length = file.metadata()?.len();
     if length >= RESERVE_BYTES {
         return Ok(());

@@ -8,9 +8,9 @@
 //! Why not a crate: they replace files, but do not sync new parent directories.
 
 use std::cell::Cell;
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Suffix of the temporary file, which a crash may leave.
@@ -50,6 +50,13 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_with(path, &beside(path), |file| file.write_all(bytes))
 }
 
+/// As [`replace`], for a [`private_file`].
+///
+/// **Errors**: as [`replace`].
+pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_with_options(path, &beside(path), private_file(path), |file| file.write_all(bytes))
+}
+
 /// As [`replace`], but `write` writes the content. `unfinished` is the path of the temporary file, in the
 /// same directory. It is removed on errors.
 ///
@@ -59,7 +66,16 @@ pub fn replace_with(
     unfinished: &Path,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let written = File::create(unfinished).and_then(|mut file| {
+    replace_with_options(path, unfinished, File::options(), write)
+}
+
+fn replace_with_options(
+    path: &Path,
+    unfinished: &Path,
+    mut options: OpenOptions,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let written = options.write(true).create(true).truncate(true).open(unfinished).and_then(|mut file| {
         write(&mut file)?;
         // A failed sync is not repeated, because the kernel may have dropped the pages.
         file.sync_all().inspect(|()| synced(unfinished))
@@ -113,9 +129,33 @@ pub fn close_directory(directory: &Path) -> io::Result<()> {
     let Some(found) = fs::symlink_metadata(directory).ok().filter(fs::Metadata::is_dir) else {
         return Ok(());
     };
-    match found.mode() & 0o777 & !private_mode(directory) {
+    narrow(directory, found.mode(), private_mode(directory))
+}
+
+/// Options that create a missing file with mode 0600, or 0660 in a directory that a group shares. For
+/// Weir's own files in a directory that may be open. The caller adds how to write.
+pub fn private_file(path: &Path) -> OpenOptions {
+    let mut options = File::options();
+    options.create(true).mode(private_file_mode(path));
+    options
+}
+
+/// Narrows a file to the mode of a [`private_file`]. A link, or a missing file, is left alone.
+///
+/// **Errors**: as [`close_directory`].
+pub fn close_file(path: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
+    found.map_or(Ok(()), |found| narrow(path, found.mode(), private_file_mode(path)))
+}
+
+fn private_file_mode(path: &Path) -> u32 {
+    private_mode(parent(path).unwrap_or(Path::new("."))) & 0o666
+}
+
+fn narrow(path: &Path, mode: u32, widest: u32) -> io::Result<()> {
+    match mode & 0o777 & !widest {
         0 => Ok(()),
-        excess => fs::set_permissions(directory, Permissions::from_mode(found.mode() & 0o7777 & !excess)),
+        excess => fs::set_permissions(path, Permissions::from_mode(mode & 0o7777 & !excess)),
     }
 }
 
@@ -190,6 +230,23 @@ mod tests {
             assert_eq!(mode(top.path()), before & 0o777);
             close_directory(top.path()).expect("closes");
             assert_eq!([mode(top.path()), private_mode(&top.path().join("a/b"))], [after; 2]);
+        }
+    }
+
+    #[test]
+    fn closing_a_file_keeps_a_sharing_group_and_follows_no_link() {
+        let top = tempfile::tempdir().expect("a directory");
+        let (file, link) = (top.path().join("file"), top.path().join("link"));
+        close_file(&file).expect("is missing");
+        fs::write(&file, "").expect("writes");
+        std::os::unix::fs::symlink(&file, &link).expect("links");
+        for (directory, after) in [(0o755, 0o600), (0o2775, 0o660)] {
+            fs::set_permissions(top.path(), Permissions::from_mode(directory)).expect("opens");
+            fs::set_permissions(&file, Permissions::from_mode(0o664)).expect("opens");
+            close_file(&link).expect("is a link");
+            assert_eq!(mode(&file), 0o664);
+            close_file(&file).expect("closes");
+            assert_eq!(mode(&file), after);
         }
     }
 

@@ -4,7 +4,7 @@
 
 use std::convert::Infallible;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -97,12 +97,16 @@ impl Leaving {
 /// Empty if it cannot be kept: then each process is a stranger.
 pub(super) fn home_of(data_dir: &Path, random: &mut dyn Random) -> String {
     let path = data_dir.join(HOME);
+    if let Err(error) = weir_durable::close_file(&path) {
+        tracing::warn!("other users may read {}: run `chmod 600` as its owner ({error})", path.display());
+    }
     let is_whole = |name: &String| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     if let Some(name) = fs::read_to_string(&path).ok().filter(is_whole) {
         return name;
     }
     let name = format!("{:016x}", random.next_u64());
-    match fs::write(&path, &name) {
+    let file = weir_durable::private_file(&path).write(true).truncate(true).open(&path);
+    match file.and_then(|mut file| file.write_all(name.as_bytes())) {
         Ok(()) => name,
         // Nothing is kept there.
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
