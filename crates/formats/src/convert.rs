@@ -130,6 +130,23 @@ where
     Ok(number)
 }
 
+/// Checks a whole number that a `TIMESTAMP` takes for milliseconds since 1970.
+///
+/// **Errors**: the reason, when it is far more likely seconds of the years 2001 to 2099 than a time in the
+/// first weeks of 1970. It is not read as seconds, since that would be a guess too.
+#[inline]
+pub(crate) fn check_millis(number: i64) -> Result<i64, &'static str> {
+    const LIKELY_SECONDS: std::ops::Range<i64> = 1_000_000_000..4_102_444_800;
+    // A date of birth is a midnight in some zone.
+    const QUARTER_HOUR_MS: i64 = 900_000;
+    if LIKELY_SECONDS.contains(&number) && number % QUARTER_HOUR_MS != 0 {
+        return Err("the number looks like seconds since 1970, but a timestamp takes milliseconds: declare \
+                    a BIGINT, and convert it with TO_TIMESTAMP_LTZ(n, 0), or to_timestamp_seconds(n) in a \
+                    job file");
+    }
+    Ok(number)
+}
+
 /// A decimal number times ten to the power of `scale`, rounded half up. The outer `None` is for what is no
 /// number, the inner one for a number that is too large.
 fn scaled(number: &str, scale: u8) -> Option<Option<i128>> {
@@ -215,6 +232,28 @@ mod tests {
                 let found = read(decoder.converting(Conversion::Flink), &format!("{{\"v\":\"{word}\"}}"));
                 assert_eq!(found, expected, "{word} as {type_name}");
             }
+        }
+    }
+
+    #[test]
+    fn seconds_since_1970_are_not_taken_for_milliseconds() {
+        let numbers = ["1780300800", "1780300800000", "1000", "1728000000"];
+        let expected = "{\"t\":\"2026-06-01T08:00:00Z\"}\n{\"t\":\"1970-01-01T00:00:01Z\"}\n\
+                        {\"t\":\"1970-01-21T00:00:00Z\"}\nbad: [1]\n";
+        let schema = columns(&["t TIMESTAMP"]);
+        for conversion in [Conversion::None, Conversion::Flink] {
+            let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit");
+            let lines = numbers.map(|number| format!("{{\"t\":{number}}}\n")).concat();
+            assert_eq!(read(decoder.converting(conversion), &lines), expected);
+            let options = csv::CsvOptions {
+                syntax: csv::CsvSyntax::default(),
+                null: None,
+                conversion,
+                quoted_newlines: true,
+                line_bytes_max: 1000,
+            };
+            let decoder = csv::Decoder::new(schema.clone(), options).expect("types fit");
+            assert_eq!(read(decoder, &(numbers.join("\n") + "\n")), expected);
         }
     }
 

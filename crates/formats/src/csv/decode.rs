@@ -29,7 +29,7 @@ use super::CsvSyntax;
 use super::dialect::{DELIMITERS, sample};
 use super::record::content;
 use crate::column::ColumnBuilder;
-use crate::convert::{Conversion, read_float, read_time};
+use crate::convert::{Conversion, check_millis, read_float, read_time};
 use crate::messages::{LENGTH_BYTES, next_frame};
 use crate::names::places_of;
 use crate::notation::{ColumnNotation, MarkEvidence, Notation, is_usual_null};
@@ -539,7 +539,7 @@ fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> Pushed {
             let word = raw.trim_ascii();
             let millis = parse::<i64>(word, "").ok();
             let time = match millis {
-                Some(millis) => text::timestamp_from_millis(millis),
+                Some(millis) => text::timestamp_from_millis(check_millis(millis)?),
                 None => text::read_timestamp(word),
             };
             numbers.push(

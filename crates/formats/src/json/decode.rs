@@ -28,7 +28,7 @@ use super::scan::{
     number_end, plain_decimal, skip_space, skip_value, string_end, unescape,
 };
 use crate::column::{ColumnBuilder, ListBuilder, RowBuilder};
-use crate::convert::{Conversion, read_time};
+use crate::convert::{Conversion, check_millis, read_time};
 use crate::notation::ColumnNotation;
 use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, DecodedArray, text, too_long};
 
@@ -527,6 +527,7 @@ fn other_timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
         }
         b'-' | b'0'..=b'9' => {
             let (millis, end) = integer(bytes, at)?;
+            let millis = check_millis(millis).or_else(|reason| fault(reason, at))?;
             (text::timestamp_from_millis(millis), end)
         }
         _ => return fault(EXPECTED, at),
