@@ -14,7 +14,7 @@
 //! little, and then starts with a warning: it holds slots and committed output meanwhile, and the error may
 //! never pass.
 //!
-//! Before each later discovery the source sees the finished splits of the last checkpoint, since only their
+//! Beside each later discovery the source sees the finished splits of the last checkpoint, since only their
 //! positions tell how much was read. If one of them has got more input, the job fails.
 //!
 //! A coordinator that has adopted tasks learns their splits from their first checkpoint, and discovers new
@@ -24,11 +24,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use weir_checkpoint::Manifest;
 use weir_connector_api::{OperatorError, Split};
 use weir_core::error::report;
-use weir_core::{ErrorDomain, FencingToken, OperatorUid, RetryHint, Value};
+use weir_core::{Clock, ErrorDomain, FencingToken, OperatorUid, RetryHint, Value};
 use weir_graph::JobPlan;
 use weir_graph::plan::{PlannedOperator, PlannedRole};
 use weir_graph::rebuild::is_paused;
@@ -67,6 +67,42 @@ impl From<OperatorError> for NotDiscovered {
     fn from(error: OperatorError) -> Self {
         let may_heal = error.domain == ErrorDomain::External && error.retry != RetryHint::GiveUp;
         NotDiscovered { reason: format!("{} [{}]", report(&error), error.code), may_heal, fatal_code: None }
+    }
+}
+
+async fn in_time<T>(
+    clock: &dyn Clock,
+    timeout: Duration,
+    asked: impl Future<Output = Result<T, OperatorError>>,
+) -> Result<T, NotDiscovered> {
+    tokio::select! {
+        biased;
+        answer = asked => answer.map_err(NotDiscovered::from),
+        () = clock.sleep(timeout) => {
+            let reason = format!("it took longer than {}", seconds(timeout));
+            Err(NotDiscovered { reason, may_heal: true, fatal_code: None })
+        }
+    }
+}
+
+/// Runs a discovery beside the check for missed input. A check that fails or times out loses no new splits.
+async fn found_unless_missed(
+    uid: &OperatorUid,
+    clock: &dyn Clock,
+    timeout: Duration,
+    found: impl Future<Output = Result<Vec<Value>, OperatorError>>,
+    missed: impl Future<Output = Result<Option<OperatorError>, OperatorError>>,
+) -> Discovered {
+    let (found, missed) = join(in_time(clock, timeout, found), in_time(clock, timeout, missed)).await;
+    match missed {
+        Ok(None) => found,
+        Ok(Some(missed)) => {
+            Err(NotDiscovered { reason: report(&missed), may_heal: false, fatal_code: Some(missed.code) })
+        }
+        Err(error) => {
+            tracing::warn!(source = %uid, "cannot check finished splits for more input: {}", error.reason);
+            found
+        }
     }
 }
 
@@ -260,30 +296,22 @@ impl Discovery {
         let checker = (!finished.is_empty()).then(configure);
         let configured = configure();
         let known = self.splits.get(&source.uid).map(|splits| splits.descriptions()).unwrap_or_default();
-        let asked = async move {
-            if let Some(checker) = checker {
-                let checker = checker?;
-                if let Some(missed) = checker.missed_input(finished).await? {
-                    let reason = report(&missed);
-                    return Err(NotDiscovered { reason, may_heal: false, fatal_code: Some(missed.code) });
-                }
-            }
+        let found = async move {
             let configured = configured?;
-            configured.discover(known).await.map_err(NotDiscovered::from)
+            configured.discover(known).await
+        };
+        let missed = async move {
+            let Some(checker) = checker else { return Ok(None) };
+            let checker = checker?;
+            checker.missed_input(finished).await
         };
         let clock = self.listing.clock.clone();
+        let uid = source.uid.clone();
         async move {
             if !pause.is_zero() {
                 clock.sleep(pause).await;
             }
-            tokio::select! {
-                biased;
-                found = asked => found,
-                () = clock.sleep(timeout) => {
-                    let reason = format!("it took longer than {}", seconds(timeout));
-                    Err(NotDiscovered { reason, may_heal: true, fatal_code: None })
-                }
-            }
+            found_unless_missed(&uid, &*clock, timeout, found, missed).await
         }
     }
 
@@ -363,5 +391,33 @@ impl Discovery {
                 self.finished.insert(source.uid.clone(), owned(finished));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use weir_connector_api::SystemClock;
+
+    use super::*;
+
+    async fn beside(
+        missed: impl Future<Output = Result<Option<OperatorError>, OperatorError>>,
+    ) -> Result<Vec<Value>, Option<&'static str>> {
+        let uid = OperatorUid::from("in");
+        let clock = SystemClock::default();
+        let found = ready(Ok(vec![Value::from("new")]));
+        let found = found_unless_missed(&uid, &clock, Duration::from_millis(1), found, missed).await;
+        found.map_err(|error| error.fatal_code)
+    }
+
+    #[tokio::test]
+    async fn new_splits_are_found_although_the_check_for_missed_input_fails_or_hangs() {
+        let new = Ok(vec![Value::from("new")]);
+        assert_eq!(beside(ready(Err(OperatorError::external("file-read", "no answer")))).await, new);
+        assert_eq!(beside(pending()).await, new);
+        let changed = OperatorError::user("file-changed", "it has grown");
+        assert_eq!(beside(ready(Ok(Some(changed)))).await, Err(Some("file-changed")));
     }
 }

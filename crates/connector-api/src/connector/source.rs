@@ -140,7 +140,7 @@ pub trait Source: Send + 'static {
     }
 
     /// Looks for input that was added to the `finished` splits of the last checkpoint, and that no reader
-    /// will get. The job fails with the answer. The coordinator asks before each discovery of a running job.
+    /// will get. The job fails with the answer. The coordinator asks beside each discovery of a running job.
     ///
     /// **Errors**: are logged, and the next interval tries again.
     async fn missed_input(self: Box<Self>, _finished: Vec<Split>) -> Result<Option<OperatorError>> {
