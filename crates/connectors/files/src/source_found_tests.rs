@@ -277,6 +277,45 @@ fn watched_file_that_grows_after_its_end_fails_the_job_until_its_rest_has_a_new_
 }
 
 #[test]
+fn new_file_under_a_used_name_fails_the_job_until_it_is_renamed() {
+    let directory = directory(&[("a.json", lines(0..4).as_bytes())]);
+    let reused = directory.path().join("a.json");
+    let bounded = settings(directory.path(), &more(&[JSON]));
+    let watching = settings(directory.path(), &more(&[JSON, ("watch", "1 s")]));
+    runtime().block_on(async {
+        let mut finished = splits(&bounded, 1).await.expect("lists");
+        let mut reader = FileSource.reader(context(&bounded, finished.clone(), 100)).await.expect("opens");
+        while !matches!(reader.next().await.expect("reads"), SourceEvent::EndOfInput) {}
+        finished[0].position = reader.positions().expect("has one").remove(0).position;
+        let missed = || FileSource.configured(&watching).missed_input(finished.clone());
+        std::fs::remove_file(&reused).expect("removes");
+        std::fs::write(&reused, lines(4..10)).expect("writes");
+        let error = missed().await.expect("looks").expect("it is another file");
+        assert!(error.message.contains("used name, give it a name that the job has not seen"), "{error}");
+
+        std::fs::rename(&reused, directory.path().join("b.json")).expect("renames");
+        assert!(missed().await.expect("looks").is_none());
+        let known = vec![finished[0].description.clone()];
+        let description = FileSource.configured(&watching).discover(known).await.expect("lists").remove(0);
+        let new = vec![Split { index: SplitIndex(1), description, position: None }];
+        let mut reader = FileSource.reader(context(&watching, new, 100)).await.expect("opens");
+        let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("no rows") };
+        let numbers = batch.records.column(0).as_primitive::<arrow_array::types::Int64Type>();
+        assert_eq!(numbers.values().to_vec(), Vec::from_iter(4..10i64));
+    });
+}
+
+#[test]
+fn change_event_that_stops_the_job_is_named_by_file_and_line() {
+    let events = [r#"{"op":"c","after":{"n":1}}"#, "", r#"{"op":"t"}"#].join("\n");
+    let directory = directory(&[("a.json", events.as_bytes())]);
+    let given = settings(directory.path(), &more(&[("format", "debezium-json")]));
+    let error = read_all(&given, 1).expect_err("stops");
+    assert_eq!(error.code, "change-event-unusable");
+    assert!(error.message.contains("a.json', line 3: the table was truncated"), "{error}");
+}
+
+#[test]
 fn watched_file_without_text_has_not_changed_until_it_gets_some() {
     let empty = gzip("");
     for (name, bytes, later) in [

@@ -233,7 +233,11 @@ impl TextSplit {
         let is_known = is_counted || from < self.restored.known_until();
         let is_single = is_known || self.has_row_ends || self.provenance.is_some();
         let (wanted, began) = (if is_single { before + 1 } else { rows_max }, self.in_block);
-        decoder.decode(&self.block.bytes, &mut self.in_block, wanted.min(rows_max), &mut bad)?;
+        if let Err(error) =
+            decoder.decode(&self.block.bytes, &mut self.in_block, wanted.min(rows_max), &mut bad)
+        {
+            return Err(self.with_file_and_line(error));
+        }
         let is_full = decoder.rows() >= rows_max || decoder.is_large();
         let new_rows = decoder.rows() - before;
         let end = self.block.offset + self.in_block.at as u64;
@@ -268,6 +272,14 @@ impl TextSplit {
             }
         }
         Ok(is_full)
+    }
+
+    /// Names the record at which the decoder has stopped.
+    fn with_file_and_line(&self, mut error: OperatorError) -> OperatorError {
+        let offset = self.block.offset + self.in_block.at as u64;
+        let record = self.bad_at(error.code, &error.message, (self.in_block.lines, offset), String::new());
+        error.message = format!("'{}', {}", self.piece.path, record.message);
+        error
     }
 
     /// Whether a bad item is of an array that was emitted as one bad record before the job was restored.

@@ -81,9 +81,10 @@ pub fn missed_input(settings: &SourceSettings, finished: &[Split]) -> Result<Opt
     let watched = changed.into_iter().find(|file| check_split(&settings.paths, &file.path).is_ok());
     Ok(watched.map(|ChangedFile { path, read_bytes, size_bytes }| {
         let how = format!(
-            "it was read to its end at {read_bytes} bytes, and has {size_bytes}. Move it away, put its \
-             unread rows into a file with a new name, and start the job from its last checkpoint. Write \
-             files under a name that begins with a dot, and rename them when they are complete"
+            "it was read to its end at {read_bytes} bytes, and has {size_bytes}. If it is a new file under a \
+             used name, give it a name that the job has not seen. If it has grown, move it away and put its \
+             unread rows into a file with such a name. Then start the job from its last checkpoint. Use each \
+             name once: write under a name that begins with a dot, and rename the file when it is complete"
         );
         file_changed(&path, &how)
     }))
