@@ -136,6 +136,16 @@ pub async fn inspect(
     name: &TableName,
     renamed: &BTreeMap<String, String>,
 ) -> Result<Table> {
+    inspect_again(session, name, renamed, &[]).await
+}
+
+/// As [`inspect`], for a table that keeps its `stored_key` while that is a valid one.
+pub async fn inspect_again(
+    session: &mut Session<'_>,
+    name: &TableName,
+    renamed: &BTreeMap<String, String>,
+    stored_key: &[String],
+) -> Result<Table> {
     let settings = session.settings;
     let names = Vec::from_iter(VARIABLES.iter().map(|(name, ..)| *name).chain(OTHER_VARIABLES)).join("', '");
     let rows = session.ask(&format!("SHOW GLOBAL VARIABLES WHERE variable_name IN ('{names}')")).await?;
@@ -152,7 +162,7 @@ pub async fn inspect(
         }
     }
     let mut table = Table { name: name.clone(), epoch: epoch(session, name).await?, ..Table::default() };
-    read_columns(session, &mut table, renamed).await?;
+    read_columns(session, &mut table, renamed, stored_key).await?;
     table.log_as_in_catalog();
     if settings.follows_log() {
         check_filters(session, name).await?;
@@ -246,18 +256,22 @@ pub async fn read_definition(session: &mut Session<'_>, name: &TableName) -> Res
 }
 
 /// The columns of the table's key, in lower case; none if it has none.
-pub async fn read_key_names(session: &mut Session<'_>, name: &TableName) -> Result<Vec<String>> {
+pub async fn read_key_names(
+    session: &mut Session<'_>,
+    name: &TableName,
+    stored_key: &[String],
+) -> Result<Vec<String>> {
     let indexes = name.in_catalog("statistics");
     let facts = "index_name, column_name, nullable";
     let parts =
         session.ask(&format!("SELECT {facts} {indexes} AND non_unique = 0 ORDER BY seq_in_index")).await?;
-    Ok(choose_key(&parts, &session.settings.key))
+    Ok(choose_key(&parts, &session.settings.key, stored_key))
 }
 
-/// The primary key, or else a unique index on columns without nulls: a declared one first, then the shortest.
-/// Each of the `parts` of unique indexes has the index, its column unless it is an expression, and `YES` if
-/// it takes nulls.
-fn choose_key(parts: &[Vec<String>], declared: &[String]) -> Vec<String> {
+/// The primary key, or else a unique index on columns without nulls: a declared one first, then the stored
+/// one, then the shortest. Each of the `parts` of unique indexes has the index, its column unless it is an
+/// expression, and `YES` if it takes nulls.
+fn choose_key(parts: &[Vec<String>], declared: &[String], stored: &[String]) -> Vec<String> {
     let mut indexes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for part in parts {
         indexes.entry(part[0].as_str()).or_default().push(part[1].to_lowercase());
@@ -266,9 +280,9 @@ fn choose_key(parts: &[Vec<String>], declared: &[String]) -> Vec<String> {
         indexes.remove(part[0].as_str());
     }
     let is_declared = |column: &String| declared.iter().any(|name| name.to_lowercase() == *column);
-    let best = indexes
-        .into_iter()
-        .min_by_key(|(name, columns)| (*name != "PRIMARY", !columns.iter().all(is_declared), columns.len()));
+    let best = indexes.into_iter().min_by_key(|(name, columns)| {
+        (*name != "PRIMARY", !columns.iter().all(is_declared), columns.as_slice() != stored, columns.len())
+    });
     best.map(|(_, columns)| columns).unwrap_or_default()
 }
 
@@ -276,6 +290,7 @@ async fn read_columns(
     session: &mut Session<'_>,
     table: &mut Table,
     renamed: &BTreeMap<String, String>,
+    stored_key: &[String],
 ) -> Result<()> {
     let settings = session.settings;
     let needs = session.needs(&format!("SELECT ON {table}"));
@@ -283,7 +298,7 @@ async fn read_columns(
     table.definition = read_definition(session, &table.name).await?;
     let sql = format!("SELECT {} {}", Column::FACTS, table.name.in_catalog("columns"));
     let all: Vec<Column> = session.ask(&sql).await?.into_iter().filter_map(Column::of_catalog).collect();
-    let key = read_key_names(session, &table.name).await?;
+    let key = read_key_names(session, &table.name, stored_key).await?;
     let shown = table.to_string();
     let name_now = |declared: &String| {
         let own = declared.to_lowercase();
@@ -373,7 +388,7 @@ mod tests {
     fn key_is_the_primary_one_or_a_unique_index_without_nulls() {
         let key = |parts: &[[&str; 3]], declared: &[&str]| {
             let parts = Vec::from_iter(parts.iter().map(|part| part.map(str::to_owned).to_vec()));
-            choose_key(&parts, &Vec::from_iter(declared.iter().copied().map(str::to_owned))).join(",")
+            choose_key(&parts, &Vec::from_iter(declared.iter().copied().map(str::to_owned)), &[]).join(",")
         };
         let parts = [
             ["with_nulls", "a", ""],
@@ -388,5 +403,14 @@ mod tests {
         assert_eq!(key(&parts[..6], &[]), "n");
         assert_eq!(key(&parts[..6], &["A", "b"]), "b,a");
         assert_eq!(key(&parts, &["n"]), "id");
+    }
+
+    #[test]
+    fn stored_key_is_kept_while_it_has_an_index() {
+        let parts = [["new", "n", ""], ["pair", "a", ""], ["pair", "b", ""]];
+        let parts = parts.map(|part| part.map(str::to_owned).to_vec());
+        let stored = ["a", "b"].map(str::to_owned);
+        assert_eq!(choose_key(&parts, &[], &stored), ["a", "b"]);
+        assert_eq!(choose_key(&parts[..1], &[], &stored), ["n"]);
     }
 }

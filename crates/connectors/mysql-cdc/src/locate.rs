@@ -6,7 +6,7 @@ use weir_connector_api::{OperatorError, Result};
 
 use crate::definition::{Alteration, Definition};
 use crate::gtid::{Gtid, GtidSet};
-use crate::inspect::{Table, TableName, inspect, read_definition, read_key_names};
+use crate::inspect::{Table, TableName, inspect_again, read_definition, read_key_names};
 use crate::log::{Entry, Log, Until};
 use crate::position::Position;
 use crate::session::{Session, changed};
@@ -32,18 +32,18 @@ pub async fn locate(
 ) -> Result<Table> {
     let name = session.name_of(position);
     if position.naming().is_none() {
-        return inspect(session, &name, &position.renamed).await;
+        return inspect_again(session, &name, &position.renamed, &position.summed_key).await;
     }
     let declared = session.settings.field_names();
     if need == Need::Names {
         let catalog = read_definition(session, &name).await?;
-        let mut names = read_key_names(session, &name).await?;
+        let mut names = read_key_names(session, &name, &position.summed_key).await?;
         names.extend(declared.iter().map(|own| position.name_of(own).to_owned()));
         let is_kept = |name: &String| {
             catalog.has(name) && position.definition.as_ref().is_none_or(|definition| definition.has(name))
         };
         if names.iter().all(is_kept) {
-            let mut table = inspect(session, &name, &position.renamed).await?;
+            let mut table = inspect_again(session, &name, &position.renamed, &position.summed_key).await?;
             for (logged, own) in table.logged.iter_mut().zip(&declared) {
                 *logged = Some(position.name_of(own).to_owned());
             }
@@ -52,7 +52,7 @@ pub async fn locate(
     }
     let (later, catalog) = look_ahead(session, &name, done).await?;
     let (logged, renamed_now) = trace(&declared, position, &later, &catalog);
-    let mut table = inspect(session, &name, &renamed_now).await?;
+    let mut table = inspect_again(session, &name, &renamed_now, &position.summed_key).await?;
     let key = table.key.iter().map(|column| name_before(&column.name, position, &later));
     table.logged = logged.into_iter().chain(key).collect();
     position.renamed = declared.into_iter().zip(&table.logged).filter_map(as_rename).collect();

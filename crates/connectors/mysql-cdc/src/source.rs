@@ -15,7 +15,7 @@ use weir_postgres::cdc::{new_splits, snapshot_for_rehearsal};
 
 use crate::cascade::Parents;
 use crate::gtid::{GtidSet, Naming};
-use crate::inspect::{find, inspect};
+use crate::inspect::{find, inspect, inspect_again};
 use crate::locate::{Need, locate};
 use crate::log::{Log, Until};
 use crate::options::SOURCE;
@@ -136,7 +136,7 @@ async fn submit(settings: &SourceSettings) -> Result<Vec<Position>> {
     settings.check_key(&positions)?;
     for position in &mut positions {
         let name = session.name_of(position);
-        let table = inspect(&mut session, &name, &position.renamed).await?;
+        let table = inspect_again(&mut session, &name, &position.renamed, &position.summed_key).await?;
         position.is_in_snapshot = settings.takes_snapshot();
         table.check_position(position, settings)?;
         Parents::read(&mut session, &table).await?;

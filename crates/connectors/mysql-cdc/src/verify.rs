@@ -13,7 +13,7 @@ use weir_postgres::checksum::Checksum;
 use weir_postgres::unreachable;
 
 use crate::gtid::{Gtid, GtidSet};
-use crate::inspect::{Table, TableName, epoch, inspect};
+use crate::inspect::{Table, TableName, epoch, inspect_again};
 use crate::layout::Change;
 use crate::position::Position;
 use crate::session::{Session, changed};
@@ -166,7 +166,9 @@ impl Verifier {
             let seen = self.shared.session(settings).await?.executed_after(position).await?;
             let renamed = table.renamed(settings);
             let mut task = JoinSet::new();
-            task.spawn(scan(Arc::clone(settings), table.name.clone(), renamed.clone(), seen.clone(), turn));
+            let name = table.name.clone();
+            let key = table.key_names();
+            task.spawn(scan(Arc::clone(settings), name, renamed.clone(), key, seen.clone(), turn));
             let checksum = Checksum::empty(&settings.fields);
             self.scan = Some(Scan { task, seen, epoch: self.epoch.clone(), renamed, checksum, end: None });
         } else if now >= self.epoch_due {
@@ -185,13 +187,15 @@ async fn scan(
     settings: Arc<SourceSettings>,
     name: TableName,
     renamed: BTreeMap<String, String>,
+    key: Vec<String>,
     gtids: GtidSet,
     _turn: OwnedSemaphorePermit,
 ) -> Result<(Checksum, GtidSet)> {
     let spoiled = || unreachable("a migration or a bulk write has come between");
     let mut session = Session::open(&settings).await?;
     // The changes judge a migration when they reach it.
-    let table = inspect(&mut session, &name, &renamed).await.map_err(|error| unreachable(error.message))?;
+    let table = inspect_again(&mut session, &name, &renamed, &key).await;
+    let table = table.map_err(|error| unreachable(error.message))?;
     let mut view = View::open(session, table, &gtids, None).await?.ok_or_else(spoiled)?;
     let mut checksum = Checksum::empty(&settings.fields);
     if !view.scan(|row| checksum.add(row, &settings.fields, 1)).await? {

@@ -13,7 +13,7 @@ use crate::checksum::Checksum;
 use crate::discovery::Discovery;
 use crate::guard::{Guard, SharedKnown};
 use crate::identity::{Doubt, Known};
-use crate::inspect::{Followed, inspect};
+use crate::inspect::{Followed, inspect, inspect_again};
 use crate::log::{Need, SharedSlot, SlotLog, WATCH_INTERVAL, lock};
 use crate::output::{Outlet, Output};
 use crate::position::{Position, Submission};
@@ -133,11 +133,11 @@ impl Follower {
         position: Option<Position>,
     ) -> Result<()> {
         let settings = &*table.dialer.settings;
-        let mut followed = self.dialer.in_time(inspect(client, settings)).await?;
         let was = match position {
             Some(_) => table.known.lock().identity.clone(),
             None => table.submission.identity.clone(),
         };
+        let mut followed = self.dialer.in_time(inspect_again(client, settings, &was.key)).await?;
         followed.check_same(&was, settings)?;
         let mut output = Output::new(Arc::clone(&table), Arc::clone(&self.outlet))?;
         output.rows.trim(&followed.identity.trimmed);
@@ -277,7 +277,8 @@ impl Follower {
         for Opened { table, followed, .. } in tables.opened.iter_mut().filter(|opened| opened.is_new) {
             // Since the first look, another source may have created the publication, or an earlier attempt
             // may have dropped its own.
-            let inspected = dialer.in_time(inspect(client, &table.dialer.settings)).await?;
+            let key = &followed.identity.key;
+            let inspected = dialer.in_time(inspect_again(client, &table.dialer.settings, key)).await?;
             *followed = slot::publish(client, &table.dialer, inspected).await?;
         }
         let timeline = self.slot.history().await?.last().copied();

@@ -12,7 +12,7 @@ use tokio_postgres::Client;
 use weir_connector_api::{OperatorError, Result};
 
 use crate::identity::{Doubt, Identity, Known, LOST_PARTITION, is_same_type};
-use crate::inspect::{CHANGED, Followed, REREAD, ask, inspect};
+use crate::inspect::{CHANGED, Followed, REREAD, ask, inspect_again};
 use crate::log::{SharedSlot, lock};
 use crate::settings::SourceSettings;
 use crate::wire::Dialer;
@@ -98,10 +98,11 @@ fn hint_for_removal(doubt: &Doubt) -> &'static str {
 impl Guard<'_> {
     /// Inspects the table, and notes what has changed since the last look.
     ///
-    /// **Errors**: those of [`inspect`] and [`Followed::check_same`]; a doubt that cannot be verified.
+    /// **Errors**: those of [`inspect_again`] and [`Followed::check_same`]; a doubt that cannot be verified.
     pub async fn look(&self) -> Result<Followed> {
         let (_turn, settings) = (self.turn.lock().await, &*self.dialer.settings);
-        let followed = self.dialer.in_time(inspect(self.client, settings)).await?;
+        let key = self.known.lock().identity.key.clone();
+        let followed = self.dialer.in_time(inspect_again(self.client, settings, &key)).await?;
         let was = self.known.lock().identity.clone();
         followed.check_same(&was, settings)?;
         let lost = Vec::from_iter(

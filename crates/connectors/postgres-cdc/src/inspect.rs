@@ -127,6 +127,15 @@ pub async fn ask_about_keys(
 ///
 /// **Errors**: `postgres-cdc-setup`, with the fix; those of the connection.
 pub async fn inspect(client: &Client, settings: &SourceSettings) -> Result<Followed> {
+    inspect_again(client, settings, &[]).await
+}
+
+/// As [`inspect`], for a table that keeps its `stored_key` while that is a valid one.
+pub async fn inspect_again(
+    client: &Client,
+    settings: &SourceSettings,
+    stored_key: &[String],
+) -> Result<Followed> {
     let (system, database, version) = check_server(client, settings).await?;
     if let Some(closed) = ask(client, CLOSED_SCHEMA, &[&settings.table.schema]).await?.pop() {
         let (schema, user) = (quote(closed.get(0)), quote(&settings.server.user));
@@ -143,7 +152,7 @@ pub async fn inspect(client: &Client, settings: &SourceSettings) -> Result<Follo
     };
     check_table(&table, settings)?;
     shards::check_children(client, settings, &table).await?;
-    let key = choose_key(&table, settings)?;
+    let key = choose_key(&table, settings, stored_key)?;
     let declared = settings.fields.iter().map(|field| field.name());
     let columns: Vec<String> = declared.chain(&key).cloned().collect();
     let (mut identity, key_casts) = check_columns(client, settings, &table, &columns, version).await?;
@@ -283,14 +292,16 @@ fn check_table(table: &Table, settings: &SourceSettings) -> Result<()> {
 }
 
 /// The columns that tell rows apart: those of the primary key, or else of a unique index without nulls. Of
-/// several such indexes it takes the declared one, or else the oldest, so that a new index changes nothing.
-fn choose_key(table: &Table, settings: &SourceSettings) -> Result<Vec<String>> {
+/// several such indexes it takes a declared one. The stored key comes before the oldest index, because
+/// `REINDEX CONCURRENTLY` makes an index the youngest.
+fn choose_key(table: &Table, settings: &SourceSettings, stored_key: &[String]) -> Result<Vec<String>> {
     let has_primary_key = !table.primary_key.is_empty();
     let is_required = |name: &String| table.column(name).is_some_and(|column| !column.is_nullable);
     let is_key = |index: &&UniqueIndex| {
         index.is_primary || !has_primary_key && !index.is_deferrable && index.columns.iter().all(is_required)
     };
-    let keys = Vec::from_iter(table.unique_indexes.iter().filter(is_key));
+    let mut keys = Vec::from_iter(table.unique_indexes.iter().filter(is_key));
+    keys.sort_by_key(|index| index.columns != stored_key);
     let declared = BTreeSet::from_iter(&settings.key);
     for index in &keys {
         if declared.is_empty() || declared == BTreeSet::from_iter(&index.columns) {

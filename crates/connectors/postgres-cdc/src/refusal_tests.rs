@@ -97,6 +97,23 @@ async fn unique_index_without_nulls_serves_as_the_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn job_keeps_its_unique_index_when_that_is_rebuilt() {
+    let database = server(&[]);
+    database.psql(
+        "CREATE TABLE t (a int NOT NULL, b int NOT NULL); ALTER TABLE t REPLICA IDENTITY FULL;
+         CREATE UNIQUE INDEX of_a ON t (a); CREATE UNIQUE INDEX of_b ON t (b); INSERT INTO t VALUES (1, 1)",
+    );
+    let given = settings(&database, "t", &["a INT", "b INT"], 0);
+    let mut job = Job::started(&database, &given).await;
+    let saved = job.checkpoint();
+    database.psql("REINDEX INDEX CONCURRENTLY of_a");
+    job.restore(&saved);
+    database.psql("UPDATE t SET b = 2; INSERT INTO t VALUES (2, 1)");
+    job.catch_up(&database).await;
+    job.assert_rows(&database, "TABLE t");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inheriting_table_stops_the_job_and_is_read_by_the_pattern_that_the_error_names() {
     let database = server(&[]);
     create(&database, "t", "n int");

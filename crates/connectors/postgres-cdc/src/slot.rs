@@ -13,7 +13,7 @@ use tokio_postgres::{Client, Row};
 use weir_connector_api::{OperatorError, Result};
 use weir_postgres::{failure, quote, unreachable};
 
-use crate::inspect::{Followed, REBUILD, ask, ask_one, inspect, not_ready};
+use crate::inspect::{Followed, REBUILD, ask, ask_one, inspect_again, not_ready};
 use crate::position::{Lsn, Position, Timeline};
 use crate::settings::{SourceSettings, Start};
 use crate::visit::Visit;
@@ -341,7 +341,8 @@ pub async fn publish(client: &Client, dialer: &Dialer, mut followed: Followed) -
         if let Err(failed) = dialer.in_time(async { Ok(client.batch_execute(statement).await) }).await? {
             error = failure(format!("run: {statement}"), failed);
         }
-        followed = dialer.in_time(inspect(client, settings)).await?;
+        let key = followed.identity.key.clone();
+        followed = dialer.in_time(inspect_again(client, settings, &key)).await?;
     }
     if followed.publication.membership.is_some() { Ok(followed) } else { Err(error) }
 }
