@@ -183,7 +183,9 @@ impl Url {
                 let so_far = mode.unwrap_or(SslMode::default_for(&self.server.host));
                 *mode = Some(if so_far == SslMode::Prefer { SslMode::Require } else { so_far });
             }
-            ("requiressl" | "verifyservercertificate", "false") => *mode = mode.or(Some(SslMode::Prefer)),
+            // The driver's default, written out, waives nothing.
+            ("requiressl", "false") => {}
+            ("verifyservercertificate", "false") => *mode = mode.or(Some(SslMode::Prefer)),
             ("verifyservercertificate", "true") | ("sslmode", "verify_ca") => *mode = Some(SslMode::VerifyCa),
             ("sslmode", "allow" | "preferred") => *mode = Some(SslMode::Prefer),
             ("sslmode", "required") => *mode = Some(SslMode::Require),
@@ -216,10 +218,8 @@ fn rank(name: &str, value: &str) -> u8 {
     match (name.to_ascii_lowercase().as_str(), value.eq_ignore_ascii_case("false")) {
         // It waives the check that `useSSL=true` would ask for.
         ("verifyservercertificate", true) => 0,
-        // It counts only if nothing asks for TLS.
-        ("requiressl", true) => 2,
         // In both drivers it wins over the older parameters.
-        ("sslmode", _) => 3,
+        ("sslmode", _) => 2,
         _ => 1,
     }
 }

@@ -153,6 +153,8 @@ fn certificate_is_checked_unless_a_parameter_waives_it_or_the_host_is_loopback()
     for (url, mode) in [
         ("jdbc:mysql://db/x?useSSL=true", SslMode::VerifyFull),
         ("jdbc:mysql://db/x?requireSSL=true", SslMode::VerifyFull),
+        ("jdbc:mysql://db/x?requireSSL=false", SslMode::VerifyFull),
+        ("jdbc:mysql://localhost/x?requireSSL=false", SslMode::Prefer),
         ("jdbc:mysql://db/x?requireSSL=false&useSSL=true", SslMode::VerifyFull),
         ("jdbc:mysql://db/x?useSSL=true&verifyServerCertificate=false", SslMode::Require),
         ("jdbc:mysql://db/x?sslMode=REQUIRED&useSSL=true", SslMode::Require),
