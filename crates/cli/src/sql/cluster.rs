@@ -1,6 +1,7 @@
 //! The cluster of a session: a running one, or one in this process that is started for the first job.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
 use tempfile::TempDir;
 use weir_graph::SubmittedJob;
@@ -52,6 +53,11 @@ impl SqlCluster {
         Ok(job_id)
     }
 
+    /// Whether a savepoint is removed with the cluster in this process.
+    pub(super) fn removes(&self, savepoint: &str) -> bool {
+        self.embedded.as_ref().is_some_and(|(_, directory)| is_within(savepoint, directory.path()))
+    }
+
     /// Waits until the cluster in this process ends by itself, and returns the reason.
     pub(super) async fn broken(&mut self) -> anyhow::Error {
         match &mut self.embedded {
@@ -64,5 +70,23 @@ impl SqlCluster {
     pub(super) async fn stop(self) -> anyhow::Result<()> {
         let Some((cluster, _directory)) = self.embedded else { return Ok(()) };
         cluster.stop().await
+    }
+}
+
+/// Compares the directory's random name, since the savepoint may be a URL or have its links resolved.
+fn is_within(savepoint: &str, temporary: &Path) -> bool {
+    Path::new(savepoint).iter().any(|part| Some(part) == temporary.file_name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_savepoint_in_the_temporary_directory_is_removed() {
+        let temporary = Path::new("/tmp/weir-local-a1");
+        assert!(is_within("/tmp/weir-local-a1/checkpoints/savepoint-1", temporary));
+        assert!(is_within("file:///private/tmp/weir-local-a1/savepoint-1", temporary));
+        assert!(!is_within("/tmp/savepoints/savepoint-1", temporary));
     }
 }
