@@ -54,6 +54,7 @@
     input: by_place
     partition: [merchant_id]
     emit: on_arrival
+    date_back_after: 7 d       # a merchant's rows come from all partitions, which a replay reads at different speeds
     calls:
       - {call: "count(DISTINCT card_id) FILTER (WHERE response = 'declined') AS declined_cards_10m", range: 10 min}
 

@@ -41,8 +41,10 @@ const NAMING: [&str; 8] = [
 /// Settings that are expressions.
 const COMPUTING: [&str; 2] = ["condition", "order_by"];
 /// Settings that do not decide which rows an operator gives.
-pub(super) const INCIDENTAL: [&str; 20] = [
+pub(super) const INCIDENTAL: [&str; 21] = [
     "aggregates",
+    // The same job has it or not, depending on the release that plans it.
+    "date_back_after",
     "functions",
     "calls",
     "measures",

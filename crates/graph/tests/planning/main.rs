@@ -2,6 +2,7 @@
 
 mod bad_records;
 mod joins;
+mod over;
 mod python_process;
 mod quality;
 mod sink_keys;

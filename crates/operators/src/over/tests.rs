@@ -109,7 +109,7 @@ fn on_arrival_an_old_row_counts_as_of_the_newest_time() {
 const DATING_BACK: [(&str, &str); 2] = [("emit", "on_arrival"), ("date_back_after", "1 min")];
 
 #[test]
-fn row_that_is_overtaken_dates_nothing_back_unless_the_job_asks_for_it() {
+fn row_that_is_overtaken_dates_nothing_back_within_the_tolerance() {
     let last_sum = |others: &[(&str, &str)]| {
         let mut runner = runner(INPUT, &["sum(v) AS s; range 5 min"], others, 9);
         runner.run("wm 1\nrows a 1 1800 | a 10 120 | a 100 1860");
