@@ -88,6 +88,8 @@ pub struct OperatorContext {
     pub inputs: Vec<SchemaRef>,
     /// Schema of the main output.
     pub output: SchemaRef,
+    /// Whether all operators downstream of the main output take rows that are behind the watermark.
+    pub may_emit_late: bool,
     /// Preferred number of rows per emitted batch.
     pub batch_rows: usize,
     /// The clock.

@@ -41,6 +41,7 @@ pub fn context(inputs: Vec<SchemaRef>, output: SchemaRef) -> (OperatorContext, A
         key_groups: KeyGroupRange::of_subtask(0, 1, KEY_GROUP_COUNT_DEFAULT),
         inputs,
         output,
+        may_emit_late: false,
         batch_rows: 8192,
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         stores: StateStores::tiny(),

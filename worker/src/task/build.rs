@@ -422,6 +422,7 @@ impl TaskParts {
             key_groups: KeyGroupRange::of_subtask(self.key.subtask.0, parallelism, groups),
             inputs: planned.inputs.clone(),
             output: planned.output.clone(),
+            may_emit_late: self.plan.accepts_late_results_of(planned),
             batch_rows: self.plan.options.batch_rows,
             clock: self.environment.clock.clone(),
             stores: self.environment.stores.clone().with_account(self.counters.disk_of(&planned.uid)),

@@ -1,13 +1,61 @@
 //! Which operators act on time key by key. Their watermark is part of the state of each key group: what it
 //! has closed there stays closed, whichever subtask gets the key group.
 
+use std::collections::BTreeSet;
+
+use weir_core::OutputTag;
 use weir_core::batch::event_time_index;
 
-use super::{Phase, PlannedOperator, PlannedRole};
+use super::{JobPlan, Phase, PlannedOperator, PlannedRole, Target};
 use crate::OperatorKind;
 use crate::descriptor::RUNNING_TIME;
+use crate::time::TimeOperator;
+
+impl JobPlan {
+    /// Whether every operator downstream of this one's main output takes rows that are behind the watermark.
+    pub fn accepts_late_results_of(&self, operator: &PlannedOperator) -> bool {
+        let has_it = |operators: &[PlannedOperator]| {
+            operators.iter().any(|other| other.uid == operator.uid && other.phase == operator.phase)
+        };
+        let Some(first) = self.vertices.iter().position(|vertex| has_it(&vertex.operators)) else {
+            return false;
+        };
+        let results = operator.routes.iter().filter(|route| route.output == OutputTag::Main);
+        let mut open = Vec::from_iter(results.map(|route| (first, route.target)));
+        let mut seen = BTreeSet::new();
+        while let Some((vertex, target)) = open.pop() {
+            let (vertex, index) = match target {
+                Target::Operator { index, .. } => (vertex, index),
+                Target::Edge(edge) => (self.edges[edge.index()].target.index(), 0),
+            };
+            let reader = &self.vertices[vertex].operators[index];
+            if !reader.accepts_late_rows() {
+                return false;
+            }
+            if seen.insert((vertex, index)) {
+                open.extend(reader.routes.iter().map(|route| (vertex, route.target)));
+            }
+        }
+        true
+    }
+}
 
 impl PlannedOperator {
+    /// Whether it is known to take a row behind the watermark like any other.
+    fn accepts_late_rows(&self) -> bool {
+        use OperatorKind as Kind;
+        let Some(kind) = self.read_kind() else { return self.role != PlannedRole::Operator };
+        let properties = kind.properties();
+        let is_known = match kind {
+            // A row could be joined, and its retraction be late.
+            Kind::Time(TimeOperator::Unsigned(_)) => false,
+            Kind::GroupAggregate(_) | Kind::TopN(_) | Kind::Join(_) | Kind::LastByKey(_) => true,
+            Kind::Changelog(_) | Kind::UpsertByKey(_) | Kind::NewestRows(_) => true,
+            _ => properties.stateless.is_some(),
+        };
+        is_known && !properties.needs_event_time && !properties.has_late_output
+    }
+
     /// The settings of a built-in operator; `None` for a connector.
     pub fn read_kind(&self) -> Option<OperatorKind> {
         if self.role != PlannedRole::Operator {

@@ -98,3 +98,18 @@ fn unique_key_has_columns_of_an_input_that_changes() {
     "#]]
         .assert_eq(&refused.into_iter().flatten().map(|problem| format!("{problem}\n")).collect::<String>());
 }
+
+#[test]
+fn late_results_are_accepted_unless_a_step_downstream_could_drop_them() {
+    let accepts = |job: &SubmittedJob| {
+        let planned = plan(job, &FakeCatalog).expect("it is valid");
+        let mut operators = planned.vertices.iter().flat_map(|vertex| &vertex.operators);
+        let join = operators.find(|step| step.uid.as_str() == "j").expect("it is planned");
+        planned.accepts_late_results_of(join)
+    };
+    let mut job = self_join("temporal_join", "wm", &[]);
+    assert!(accepts(&job));
+    job.operators.push(window("win", "j", "b"));
+    job.operators.push(operator("counts", "out", &["win"], &[]));
+    assert!(!accepts(&job));
+}

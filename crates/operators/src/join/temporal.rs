@@ -4,6 +4,9 @@
 //! earlier version can come: the timer of its key walks along both lists, emits the row, and drops the
 //! versions before the one that is valid now.
 //!
+//! A row behind the watermark is joined at once if the version that is valid now was valid at its time too,
+//! unless an operator downstream would find the result late.
+//!
 //! With a `history`, replaced versions stay for so long, and a row that is no further behind the watermark
 //! is joined at once.
 //!
@@ -45,6 +48,8 @@ pub(super) struct TemporalJoin {
     has_flag: bool,
     is_on_arrival: bool,
     history_us: i64,
+    /// Whether a row behind the watermark meets the current version, if that is the one of its time.
+    joins_late_rows: bool,
     /// Rows up to this time are joined: the watermark of both inputs, or of the left after `max_wait`.
     reached: EventTime,
     /// How far the fastest subtask had come before a restore, if it did not wait for the watermark.
@@ -153,6 +158,8 @@ impl TemporalJoin {
             has_flag: flag_column.is_some(),
             is_on_arrival: false,
             history_us,
+            // A history is a declared limit, which a row and its retraction must both be judged by.
+            joins_late_rows: context.may_emit_late && history_us == 0,
             reached: EventTime::MIN,
             reached_before: EventTime::MIN,
             is_watermark_sent: true,
@@ -163,13 +170,37 @@ impl TemporalJoin {
         })
     }
 
+    /// Which left rows cannot be joined. The versions that were replaced before the watermark are not asked,
+    /// so the answer does not depend on when they are dropped.
+    fn late_rows(&mut self, batch: &Batch) -> Result<Vec<bool>> {
+        let times = times_of(batch)?;
+        let latest_late = horizon(self.reached, self.history_us);
+        let mut is_late = Vec::from_iter(times.iter().map(|time| *time <= latest_late.0));
+        if !self.joins_late_rows || !is_late.contains(&true) {
+            return Ok(is_late);
+        }
+        let now = self.reached.max(self.reached_before).0;
+        let loaded = self.inputs[LEFT].load(&batch.records, &mut self.store)?;
+        let state = self.store.open();
+        let versions = &state.columns.sides[RIGHT];
+        for (at, is_late) in is_late.iter_mut().enumerate().filter(|(_, is_late)| **is_late) {
+            let Some(key) = loaded.key(at).filter(|key| versions.earliest_shelved(*key) > now) else {
+                continue;
+            };
+            let current = versions.entries.of(key).take_while(|(_, version)| version.time <= now).last();
+            *is_late = current.is_none_or(|(_, version)| version.time > times[at]);
+        }
+        drop(state);
+        self.store.release(loaded.keys)?;
+        Ok(is_late)
+    }
+
     fn add_rows(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
         if self.is_on_arrival {
             return self.join_on_arrival(batch, out);
         }
-        let times = times_of(batch)?;
-        let latest_late = horizon(self.reached, self.history_us);
-        let batch = self.late.split(LEFT, batch, |row| times[row] <= latest_late.0, out)?;
+        let is_late = self.late_rows(batch)?;
+        let batch = self.late.split(LEFT, batch, |row| is_late[row], out)?;
         let loaded = self.inputs[LEFT].load(&batch.records, &mut self.store)?;
         let (mut state, mut alone) = (self.store.open(), Pairs::default());
         for (at, time) in times_of(&batch)?.iter().enumerate() {

@@ -67,6 +67,7 @@ impl<'p> Stepper<'p> {
             key_groups: KeyGroupRange::of_subtask(0, 1, key_group_count),
             inputs: planned.inputs.clone(),
             output: planned.output.clone(),
+            may_emit_late: plan.accepts_late_results_of(planned),
             batch_rows: plan.options.batch_rows,
             clock: clock.clone(),
             stores: StateStores::in_memory(),

@@ -191,6 +191,7 @@ impl HarnessBuilder {
             key_groups: KeyGroupRange::of_subtask(0, 1, KEY_GROUP_COUNT_DEFAULT),
             inputs: inputs.clone(),
             output: process.output_schema(&inputs[0], OutputTag::Main),
+            may_emit_late: false,
             batch_rows: BATCH_ROWS,
             clock: clock.clone(),
             stores: StateStores::tiny(),

@@ -1,8 +1,9 @@
-//! Tests of the `history` of a temporal join. `join/tests.rs` has the others.
+//! Tests of the `history` and the late rows of a temporal join. `join/tests.rs` has the others.
 
 use weir_core::EventTime;
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{JoinTiming, WHOLE_HISTORY};
+use weir_testkit::Runner;
 
 use crate::join::tests::Case;
 
@@ -44,5 +45,20 @@ fn history_outlasts_the_end_of_the_input() {
         runner.restore(drained.snapshot(), EventTime::MIN).expect("its own state");
         let transcript = runner.run("wm 42\nrows x 0 1 | x 0 3");
         assert_eq!(results(&transcript), (vec!["0 3 x 1 2"], 0), "{transcript}");
+    }
+}
+
+#[test]
+fn late_row_meets_the_current_version_if_that_was_valid_and_downstream_takes_the_result() {
+    for (may_emit_late, expected) in [(true, (vec!["0 5 x 2 5", "0 7 x 2 5"], 2)), (false, (vec![], 4))] {
+        let case = with_history(0);
+        let (mut context, clock) = case.context();
+        context.may_emit_late = may_emit_late;
+        let operator = crate::join::create(&case.join, &context).expect("it was planned");
+        let mut runner = Runner::new(operator, &context, clock);
+        runner.run("rows@1 x 1 1 | x 2 5 | x 3 20\nwm 9");
+        runner.operator().spill().expect("the store is there");
+        let transcript = runner.run("rows x 0 7 | x 0 4 | y 0 7 | x 0 5");
+        assert_eq!(results(&transcript), expected, "{transcript}");
     }
 }
