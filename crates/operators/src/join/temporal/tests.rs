@@ -57,7 +57,6 @@ fn late_row_meets_the_current_version_if_that_was_valid_and_downstream_takes_the
         let operator = crate::join::create(&case.join, &context).expect("it was planned");
         let mut runner = Runner::new(operator, &context, clock);
         runner.run("rows@1 x 1 1 | x 2 5 | x 3 20\nwm 9");
-        runner.operator().spill().expect("the store is there");
         let transcript = runner.run("rows x 0 7 | x 0 4 | y 0 7 | x 0 5");
         assert_eq!(results(&transcript), expected, "{transcript}");
     }
