@@ -6,7 +6,7 @@ use weir_postgres::values::RowDecoder;
 use weir_postgres::{Padding, refused};
 
 use crate::address::{Address, ZeroDates};
-use crate::dialect::Row;
+use crate::dialect::CheckedRow;
 use crate::table::{Column, Holds, Target};
 use crate::writer::BAD_RECORD;
 
@@ -83,7 +83,7 @@ impl<'a> Decoder<'a> {
     /// Adds a row, or returns it if it does not fit the fields.
     ///
     /// **Errors**: it does not fit, and the types are strict.
-    pub fn push(&mut self, mut row: Row) -> Result<Option<Box<BadRecord>>> {
+    pub fn push(&mut self, (mut row, invalid): CheckedRow) -> Result<Option<Box<BadRecord>>> {
         for &index in &self.flags {
             match &mut row[index] {
                 Some(text) if text == "0" => "f".clone_into(text),
@@ -100,10 +100,14 @@ impl<'a> Decoder<'a> {
                 _ => {}
             }
         }
-        let Err(reason) = self.rows.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))) else {
-            return Ok(None);
+        let pushed = match invalid.first() {
+            Some(&index) => Err(format!("column '{}' is not valid UTF-8", self.fields[index].name())),
+            None => self.rows.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))),
         };
-        if let Some(key) = &self.target_key {
+        let Err(reason) = pushed else { return Ok(None) };
+        if let Some(key) = &self.target_key
+            && !invalid.iter().any(|index| key.contains(self.fields[*index].name()))
+        {
             let values = self.fields.iter().zip(&row);
             let of_key = values.map(|(field, value)| value.as_ref().filter(|_| key.contains(field.name())));
             if self.rows.push(of_key.map(|value| value.map(String::as_bytes))).is_ok() {
@@ -111,6 +115,9 @@ impl<'a> Decoder<'a> {
             }
         }
         let table = &self.target.table.quoted;
+        if self.is_strict && !invalid.is_empty() {
+            return Err(refused(format!("in {table}, {reason}: correct the value")));
+        }
         if self.is_strict {
             return Err(refused(format!(
                 "in {table}, {reason}: declare the table with another type for it, such as STRING. With \

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arrow_schema::DataType;
 use async_trait::async_trait;
-use futures::stream::BoxStream;
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use weir_connector_api::{OperatorError, Result};
 use weir_connector_spec::time_zone::TimeZone;
 use weir_postgres::{Server, TableName};
@@ -55,6 +55,9 @@ impl std::error::Error for Cause {}
 
 /// The values of a row as PostgreSQL prints them.
 pub type Row = Vec<Option<String>>;
+
+/// A row, and the indexes of its texts that were not valid UTF-8. Those have replacement characters.
+pub type CheckedRow = (Row, Vec<usize>);
 
 /// A value of a statement.
 #[derive(Debug)]
@@ -163,6 +166,14 @@ pub trait Session: Send {
 
     /// Runs a query whose columns are printed.
     async fn select<'s>(&'s mut self, query: Statement<'_>) -> Result<BoxStream<'s, Result<Row>>>;
+
+    /// As [`Session::select`], for rows that go into the job.
+    async fn select_checked<'s>(
+        &'s mut self,
+        query: Statement<'_>,
+    ) -> Result<BoxStream<'s, Result<CheckedRow>>> {
+        Ok(self.select(query).await?.map_ok(|row| (row, Vec::new())).boxed())
+    }
 
     /// Inserts, upserts or deletes the rows of a piece.
     async fn write(&mut self, target: &Target, piece: &Piece) -> Result<()>;

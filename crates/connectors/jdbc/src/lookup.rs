@@ -19,7 +19,7 @@ use weir_postgres::values::suggestion;
 
 use crate::address::Address;
 use crate::decode::{Decoder, asked_fields, check_padding};
-use crate::dialect::{Cause, Row};
+use crate::dialect::{Cause, CheckedRow};
 use crate::encode::{Digits, Encoder, Style};
 use crate::link::{Link, in_time};
 use crate::options::LOOKUP;
@@ -113,7 +113,12 @@ impl JdbcTable {
     }
 
     /// The rows of each key.
-    async fn ask(&self, link: &mut Link, target: &mut Target, keys: &RecordBatch) -> Result<Vec<Vec<Row>>> {
+    async fn ask(
+        &self,
+        link: &mut Link,
+        target: &mut Target,
+        keys: &RecordBatch,
+    ) -> Result<Vec<Vec<CheckedRow>>> {
         let (mut found, mut has_looked) = (vec![Vec::new(); keys.num_rows()], false);
         let mut parts = vec![(0, keys.num_rows())];
         while let Some((start, end)) = parts.pop() {
@@ -142,14 +147,14 @@ impl JdbcTable {
         link: &mut Link,
         target: &Target,
         (piece, asked): (&Piece, &[usize]),
-        found: &mut [Vec<Row>],
+        found: &mut [Vec<CheckedRow>],
     ) -> Result<()> {
         let fields = asked_fields(&self.address, self.schema.fields(), target);
         let printed = printed(link.dialect, &target.columns, &fields);
-        let mut bytes: usize = found.iter().flatten().map(size_bytes).sum();
+        let mut bytes: usize = found.iter().flatten().map(|(row, _)| size_bytes(row)).sum();
         for query in link.dialect.find(target, &printed, piece)? {
-            let mut rows = link.session.select(query).await?;
-            while let Some(mut row) = rows.try_next().await? {
+            let mut rows = link.session.select_checked(query).await?;
+            while let Some((mut row, invalid)) = rows.try_next().await? {
                 bytes += size_bytes(&row);
                 if bytes > ANSWER_BYTES_MAX {
                     return Err(refused(format!(
@@ -159,13 +164,14 @@ impl JdbcTable {
                     )));
                 }
                 let index = row.remove(0).and_then(|place| asked.get(place.parse::<usize>().ok()?));
-                found[*index.ok_or_else(|| OperatorError::internal("a row is of no key"))?].push(row);
+                let index = index.ok_or_else(|| OperatorError::internal("a row is of no key"))?;
+                found[*index].push((row, invalid.into_iter().map(|column| column - 1).collect()));
             }
         }
         Ok(())
     }
 
-    fn decode(&self, target: &Target, found: Vec<Vec<Row>>) -> Result<FoundRows> {
+    fn decode(&self, target: &Target, found: Vec<Vec<CheckedRow>>) -> Result<FoundRows> {
         let mut decoder = Decoder::new(&self.address, self.schema.fields(), target)?;
         let (mut counts, mut bad) = (Vec::with_capacity(found.len()), Vec::new());
         for rows in found {

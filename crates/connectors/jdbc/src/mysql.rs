@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use arrow_schema::DataType;
 use async_trait::async_trait;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, SslOpts, Value};
@@ -17,7 +17,9 @@ use weir_connector_spec::time_zone::TimeZone;
 use weir_core::hex;
 use weir_postgres::{Server, SslMode, TableName, UNREACHABLE, refused, refused_login, unreachable};
 
-use crate::dialect::{CONSTRAINT, Cause, Dialect, Listed, Parameter, Row, Session, Statement, list};
+use crate::dialect::{
+    CONSTRAINT, Cause, CheckedRow, Dialect, Listed, Parameter, Row, Session, Statement, list,
+};
 use crate::encode::hexadecimal;
 use crate::piece::{Action, Cells, Piece};
 use crate::table::{Characters, Column, Compares, Holds, Table, Target, TextLimits};
@@ -320,6 +322,16 @@ pub fn print(row: mysql_async::Row) -> Row {
     values.map(|(value, of)| print_value(value, of.column_type(), of.character_set() == BINARY)).collect()
 }
 
+/// The server lets a text pass that encodes a surrogate, which UTF-8 does not allow.
+fn print_checked(row: mysql_async::Row) -> CheckedRow {
+    let is_invalid = |index: &usize| {
+        row.columns_ref()[*index].character_set() != BINARY
+            && matches!(row.as_ref(*index), Some(Value::Bytes(text)) if std::str::from_utf8(text).is_err())
+    };
+    let invalid = (0..row.len()).filter(is_invalid).collect();
+    (print(row), invalid)
+}
+
 /// Prints a value; `None` for null. `is_binary` says that its column has no character set.
 pub fn print_value(value: Value, kind: ColumnType, is_binary: bool) -> Option<String> {
     let fraction = |us: u32| if us == 0 { String::new() } else { format!(".{us:06}") };
@@ -543,10 +555,17 @@ impl Session for MySqlSession {
     }
 
     async fn select<'s>(&'s mut self, query: Statement<'_>) -> Result<BoxStream<'s, Result<Row>>> {
+        Ok(self.select_checked(query).await?.map_ok(|(row, _)| row).boxed())
+    }
+
+    async fn select_checked<'s>(
+        &'s mut self,
+        query: Statement<'_>,
+    ) -> Result<BoxStream<'s, Result<CheckedRow>>> {
         let MySqlSession { connection, doing, .. } = self;
         let rows = connection.exec_stream::<mysql_async::Row, _, _>(query.sql, values(query.values)?).await;
         let rows = rows.map_err(|error| failure(doing, error))?;
-        Ok(rows.map(move |row| row.map(print).map_err(|error| failure(doing, error))).boxed())
+        Ok(rows.map(move |row| row.map(print_checked).map_err(|error| failure(doing, error))).boxed())
     }
 
     async fn write(&mut self, target: &Target, piece: &Piece) -> Result<()> {

@@ -275,3 +275,15 @@ async fn char_columns_lose_their_padding_and_never_mix_with_padded_ones() {
     assert!(error.message.contains("'b' with its padding"), "{error}");
     weir_testkit::rules::SourceCheck::new(&JdbcSource, settings).values(&["a,b,c "]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn text_that_is_not_utf8_is_a_bad_record() {
+    let database = Database::MariaDb(weir_testkit::MariaDbServer::start());
+    database.sql(
+        "CREATE TABLE t (k INT PRIMARY KEY, s VARCHAR(9)) CHARACTER SET utf8mb4;
+         INSERT INTO t VALUES (1, 'a'), (2, X'EDA080'), (3, X'EFBFBD')",
+    );
+    let (rows, bad_count) = scan(&database.settings("t", &[("schema", "k INT, s STRING")])).await.unwrap();
+    assert_eq!(rows, ["1,a", "3,\u{fffd}"]);
+    assert_eq!(bad_count, 1);
+}

@@ -204,8 +204,12 @@ impl Scanner {
         loop {
             let (after, dialect, mut row_count) = (last.clone(), link.dialect, 0);
             let query = pages.query(dialect, &asked, &after, page_rows);
-            let mut rows = in_time(link.session.select(query)).await?;
-            while let Some(mut row) = in_time(rows.try_next()).await? {
+            let mut rows = in_time(link.session.select_checked(query)).await?;
+            while let Some((mut row, invalid)) = in_time(rows.try_next()).await? {
+                // With a replacement character in the position, the next page would begin elsewhere.
+                if invalid.iter().any(|index| *index >= fields.len()) {
+                    return Err(refused(format!("a key of {} is not valid UTF-8: correct it", table.quoted)));
+                }
                 row_count += 1;
                 let here: Vec<String> = match pages.key.is_empty() {
                     true => vec![count.add(&row, &pages)],
@@ -215,7 +219,7 @@ impl Scanner {
                     repeats_until.take_if(|position| *position == here[0]);
                     continue;
                 }
-                if let Some(bad) = decoder.push(row)? {
+                if let Some(bad) = decoder.push((row, invalid))? {
                     self.send_rows(&mut decoder.rows, split.index, &last).await?;
                     self.send(SourceEvent::Bad(vec![*bad]), position(split.index, &here)).await?;
                 } else if decoder.rows.row_count() >= self.context.batch_rows
