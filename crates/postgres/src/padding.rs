@@ -1,55 +1,54 @@
-//! Columns of the type `char(n)` are read without the blanks that fill them up: PostgreSQL prints those and
-//! ignores them in comparisons, but a job compares texts exactly. *Pure*.
+//! Decides which columns of the type `char(n)` are read without the blanks that fill them up. *Pure*.
+//!
+//! PostgreSQL prints those blanks, and ignores them in comparisons. A job compares texts exactly, and its
+//! planner does not know the table's types. So the planner names the columns that a query compares with a
+//! literal, and the reader trims those that turn out to be `char(n)`. All others stay as they are printed.
 
-use weir_connector_spec::Takes::{Choice, Ignored};
-use weir_connector_spec::{Setting, setting};
+use weir_connector_spec::Takes::{Choice, Texts};
+use weir_connector_spec::{Declared, Setting, setting};
 use weir_core::Settings;
 
-/// What the settings of a stored job say of the padding in its state. They change no value that is read.
+/// What the settings of a reader say of the padding.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Padding {
-    /// Whether all columns were trimmed, or none; `None` if only the compared ones were.
-    trimmed_all: Option<bool>,
+    /// Whether all columns are trimmed, or none; `None` if the user has not chosen.
+    trims_all: Option<bool>,
     compared_columns: Vec<String>,
 }
 
 impl Padding {
     /// The name of the type in `pg_type`.
     pub const TYPE_NAME: &str = "bpchar";
+    /// The name of the setting that SQL fills in.
+    pub const COMPARED_COLUMNS: &str = "compared_columns";
     /// The settings that a kind declares for it.
     pub const SETTINGS: &[Setting] = &[
         setting(
             "char_padding",
-            Choice(&["trim"]),
-            "Has no effect: PostgreSQL's `char(n)` is always trimmed.",
+            Choice(&["keep", "trim"]),
+            "The trailing blanks of PostgreSQL's `char(n)`; by default trimmed only in `compared_columns`.",
         )
         .in_sql(),
-        setting("compared_columns", Ignored, ""),
+        setting(Self::COMPARED_COLUMNS, Texts, "Set by SQL: the columns that are compared with a literal."),
     ];
 
-    /// Reads those settings. A stored job with `keep` must open, so only [`Padding::check`] refuses that.
+    /// Reads those settings.
     pub fn read(settings: &Settings<'_>) -> Padding {
+        let own = Declared::new(&[Self::SETTINGS], settings);
         Padding {
-            trimmed_all: settings.choice("char_padding", &["keep", "trim"]).map(|choice| choice == "trim"),
-            compared_columns: settings.texts("compared_columns").unwrap_or_default(),
+            trims_all: own.get::<&str>("char_padding").map(|choice| choice == "trim"),
+            compared_columns: own.value(Self::COMPARED_COLUMNS),
         }
     }
 
-    /// Checks that a column of the type may be trimmed.
-    ///
-    /// **Errors**: the settings ask for its padding.
-    pub fn check(&self, column: &str) -> Result<(), String> {
-        if self.trimmed_all != Some(false) {
-            return Ok(());
-        }
-        Err(format!(
-            "the column '{column}' is always read without its padding: remove 'char-padding' (in YAML \
-             'char_padding'), use RPAD where you need the blanks, and rebuild the job if it has state"
-        ))
+    /// Whether the user has chosen for all columns.
+    pub fn is_chosen(&self) -> bool {
+        self.trims_all.is_some()
     }
 
-    /// Whether Weir 0.3 trimmed a column of the type under these settings.
-    pub fn was_trimmed(&self, column: &str) -> bool {
-        self.trimmed_all.unwrap_or_else(|| self.compared_columns.iter().any(|name| name == column))
+    /// Whether a column of the job is trimmed. `type_name` is as for [`crate::values::fits`].
+    pub fn trims(&self, column: &str, type_name: &str) -> bool {
+        let is_compared = || self.compared_columns.iter().any(|name| name == column);
+        type_name == Self::TYPE_NAME && self.trims_all.unwrap_or_else(is_compared)
     }
 }

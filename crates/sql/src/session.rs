@@ -18,6 +18,7 @@ mod like;
 mod models;
 mod outside;
 mod overwrite;
+pub(crate) mod padding;
 mod relations;
 mod show;
 

@@ -4,8 +4,7 @@
 //!
 //! Checkpoints keep these formats:
 //! ```text
-//! description   {version: 1, table, key: [names], range: [] or [column, first, last], identity, sample,
-//!               trims}
+//! description   {version: 1, table, key: [names], range: [] or [column, first, last], identity, sample}
 //! position      the values of the key as texts; without a key "<rows> <hash>" as the only text,
 //!               followed by " filtered" if the database has applied conditions
 //! ```
@@ -26,7 +25,7 @@ use weir_postgres::values::RowDecoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::address::Address;
-use crate::decode::{Decoder, asked_fields, char_fields};
+use crate::decode::{Decoder, asked_fields};
 use crate::dialect::{Dialect, Row, Statement, list};
 use crate::filter::Filter;
 use crate::history::{IDENTITY, described_id};
@@ -38,8 +37,6 @@ use crate::table::{Column, Holds, Table, Target};
 
 const VERSION: i64 = 1;
 const SAMPLE: &str = "sample";
-/// Marks a scan that has read each `char(n)` without its padding from its start.
-const TRIMS: &str = "trims";
 const FILTERED: &str = " filtered";
 /// A batch ends when its values have this size.
 const BATCH_BYTES: usize = 2 << 20;
@@ -73,7 +70,6 @@ impl Part {
             ("range", texts(range)),
             (IDENTITY, identity),
             (SAMPLE, sample.text().as_str().into()),
-            (TRIMS, true.into()),
         ])
     }
 
@@ -189,7 +185,6 @@ impl Scanner {
         let (schema, page_rows) = (Arc::clone(&self.settings.schema), self.settings.page_rows);
         let (fields, part) = (schema.fields(), Part::read(&split.description, &self.settings.address)?);
         let mut pages = Pages::new(table, &self.settings, &part)?;
-        check_earlier_padding(split, &self.settings, &pages.target)?;
         let mut last = split.position.as_ref().map_or(Some(Vec::new()), read_texts).ok_or_else(foreign)?;
         if !last.is_empty() && last.len() != pages.key.len().max(1) {
             return Err(foreign());
@@ -291,22 +286,6 @@ async fn check(
     );
     gauges.warn(TRUNCATED, &text);
     Ok(())
-}
-
-/// Stops a scan that began with padded values, which would not equal the trimmed ones of its other rows.
-fn check_earlier_padding(split: &Split, settings: &SourceSettings, target: &Target) -> Result<()> {
-    if split.description.as_map().is_some_and(|map| map.contains_key(TRIMS)) {
-        return Ok(());
-    }
-    let names = char_fields(settings.schema.fields(), target);
-    let Some(name) = names.iter().find(|name| !settings.address.padding.was_trimmed(name)) else {
-        return Ok(());
-    };
-    Err(refused(format!(
-        "the scan of {} began under an earlier release, so the job's state may have the column '{name}' with \
-         its padding: rebuild the job, or start it anew",
-        target.table.quoted
-    )))
 }
 
 fn position(split: SplitIndex, last: &[String]) -> SplitPosition {
