@@ -51,6 +51,8 @@ impl PlannedOperator {
             Kind::Time(TimeOperator::Unsigned(_)) => false,
             Kind::GroupAggregate(_) | Kind::TopN(_) | Kind::Join(_) | Kind::LastByKey(_) => true,
             Kind::Changelog(_) | Kind::UpsertByKey(_) | Kind::NewestRows(_) => true,
+            // A rebuild has `reconcile` in the place of a sink, and must join the same rows.
+            Kind::LastRows(_) | Kind::FinalRows(_) | Kind::Reconcile(_) => true,
             _ => properties.stateless.is_some(),
         };
         is_known && !properties.needs_event_time && !properties.has_late_output

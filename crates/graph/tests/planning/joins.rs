@@ -109,6 +109,11 @@ fn late_results_are_accepted_unless_a_step_downstream_could_drop_them() {
     };
     let mut job = self_join("temporal_join", "wm", &[]);
     assert!(accepts(&job));
+    let mut rebuild = job.clone();
+    let sink = rebuild.operators.last_mut().expect("it has a sink");
+    sink.settings.insert(weir_graph::rebuild::MUTED.to_owned(), Value::Bool(true));
+    sink.settings.insert(weir_graph::rebuild::SINK_KEY.to_owned(), Value::List(vec!["a".into()]));
+    assert!(accepts(&rebuild));
     job.operators.push(window("win", "j", "b"));
     job.operators.push(operator("counts", "out", &["win"], &[]));
     assert!(!accepts(&job));
