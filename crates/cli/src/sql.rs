@@ -222,8 +222,8 @@ impl Runner {
         let stopping = stop::stop_job(&mut client, &job_id, directory, drain);
         match self.signals.unless("the stop, which may go on", stopping).await?? {
             Some(path) if self.cluster.removes(&path) => line(&format!(
-                "Job {job_id} has stopped. Its state is removed when this command ends. To keep the state of \
-                 a job, SET 'execution.checkpointing.savepoint-dir' and stop it WITH SAVEPOINT."
+                "Savepoint completed. Path: {path}\nIt is removed when this command ends. To keep the state \
+                 of a job, SET 'execution.checkpointing.savepoint-dir' and stop it WITH SAVEPOINT."
             )),
             Some(path) => line(&format!("Savepoint completed. Path: {path}")),
             None => line(&format!("Job {job_id} has stopped without a savepoint.")),
