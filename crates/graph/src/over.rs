@@ -25,8 +25,8 @@ pub struct Over {
     pub state_ttl: Option<i64>,
     /// Whether rows leave at once and in the order of arrival, and not in the order of event time.
     pub is_on_arrival: bool,
-    /// On arrival, a row dates back those of its key that are more than this ahead of it. The planner fills in
-    /// the default, so `None` remains only where no row can be from the future or no range suffers from one.
+    /// On arrival, a row dates back those of its key that are more than this ahead of it. The planner fills
+    /// in the default, so `None` remains only where no row can be from the future or no range would suffer.
     pub date_back_after: Option<i64>,
     /// With `emit: final`, the orderings of rows with equal event times; none for the order of arrival.
     pub ties: Vec<String>,

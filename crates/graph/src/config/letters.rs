@@ -22,8 +22,8 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: FAIL_ON_FIRST,
         default: "false",
-        doc: "Whether the first bad record fails the job, also a stream or a job with a sink for its letters. \
-              No checkpoint passes that record.",
+        doc: "Whether the first bad record fails the job, also a stream or a job with a sink for its \
+              letters. No checkpoint passes that record.",
     },
     Key {
         name: TOLERATED,
