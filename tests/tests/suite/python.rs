@@ -207,15 +207,16 @@ fn cluster_runs_python_only_if_allowed_and_a_killed_worker_takes_its_child_along
 const TOKEN: &str = "weir-test-token-of-the-administrator";
 
 /// A cluster with TLS that takes [`TOKEN`] and functions in Python.
-fn guarded_cluster(project: &Project, coordinators: usize) -> Cluster {
+fn guarded_cluster(project: &Project, coordinators: usize, job_defaults: &str) -> Cluster {
     let certificates = root().join("testdata/tls");
     project.write("token", TOKEN);
     let token_file = format!("--admin-token-file={}", project.path("token").display());
     let files = [("WEIR_TLS_CA", "ca.pem"), ("WEIR_TLS_CERT", "node.pem"), ("WEIR_TLS_KEY", "node.key")];
     let variable =
         |(name, file): (&str, &str)| (name.to_owned(), certificates.join(file).display().to_string());
+    let defaults = ("WEIR_JOB_DEFAULTS".to_owned(), job_defaults.to_owned());
     let options = ClusterOptions {
-        environment: files.map(variable).into(),
+        environment: files.map(variable).into_iter().chain([defaults]).collect(),
         coordinator_arguments: vec!["--allow-python".into(), "--allow-token-clients".into(), token_file],
         ..ClusterOptions::patient()
     };
@@ -226,9 +227,9 @@ fn guarded_cluster(project: &Project, coordinators: usize) -> Cluster {
 }
 
 /// Runs the program `tests/cluster.py` of one directory with the package `weir` of another.
-fn run_client(program: &Path, package: &Path) {
+fn run_client(program: &Path, package: &Path, job_defaults: &str) {
     let (project, certificates) = (Project::new(""), root().join("testdata/tls"));
-    let cluster = guarded_cluster(&project, 3);
+    let cluster = guarded_cluster(&project, 3, job_defaults);
     let (leader, mut addresses) = (cluster.leader(), cluster.layout.addresses.clone());
     // The client begins with the first.
     addresses.swap(0, leader);
@@ -241,15 +242,17 @@ fn run_client(program: &Path, package: &Path) {
 
 #[test]
 fn client_commands_jobs_over_tls_and_across_a_change_of_the_leader() {
-    run_client(&root().join("python"), &root().join("python"));
+    run_client(&root().join("python"), &root().join("python"), "");
 }
 
 #[test]
 fn program_and_function_of_each_release_run_with_its_package_and_with_this_one() {
     for archive in crate::upgrade::recorded(&["python.tar.xz"]) {
         let released = crate::upgrade::unpacked(&archive);
-        run_client(released.path(), released.path());
-        run_client(released.path(), &root().join("python"));
+        // The recorded programs expect a job to finish without its bad record.
+        let budget = "dead-letters.budget.share=100%";
+        run_client(released.path(), released.path(), budget);
+        run_client(released.path(), &root().join("python"), budget);
     }
 }
 
@@ -261,7 +264,7 @@ fn example_of_the_page_on_grpc_runs_a_job_graph() {
     project.write("submit.py", block("```python\n").expect("the program"));
     std::os::unix::fs::symlink(root().join("proto"), project.path("proto")).expect("the directory is ours");
     std::fs::copy(root().join("testdata/tls/ca.pem"), project.path("ca.pem")).expect("the directory is ours");
-    let cluster = guarded_cluster(&project, 1);
+    let cluster = guarded_cluster(&project, 1, "");
     let commands = block("pip install grpcio-tools\n").expect("the commands");
     let commands = commands.replace("python3", &interpreter());
     let mut shell = Command::new("sh");
