@@ -181,7 +181,9 @@ async fn certificates_and_logins_are_checked() {
     let (postgres, mariadb) = (PostgresServer::start_with_tls(), MariaDbServer::start_with_tls());
     let roots =
         [postgres.root_certificate(), mariadb.root_certificate()].map(|path| path.display().to_string());
-    for database in [Database::Postgres(postgres), Database::MariaDb(mariadb)] {
+    // A server that is dropped takes its certificate with it.
+    let databases = [Database::Postgres(postgres), Database::MariaDb(mariadb)];
+    for database in &databases {
         let (own, other) = database.pick((&roots[0], &roots[1]), (&roots[1], &roots[0]));
         for (host, mode, root, connects) in [
             ("127.0.0.1", "require", None, true),
