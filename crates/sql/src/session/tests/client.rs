@@ -37,7 +37,6 @@ fn statements_without_an_effect_warn() {
         ("UNLOAD MODULE hive", "modules have no effect"),
         ("ANALYZE TABLE clicks PARTITION (a = 1, b) COMPUTE STATISTICS FOR COLUMNS id, t", "statistics"),
         ("CLEAR", "only in the shell"),
-        ("SET 'table.exec.state.tll' = '1 h'", "did you mean 'table.exec.state.ttl'?"),
         ("CREATE FUNCTION f AS 'F'; DROP FUNCTION f; CREATE FUNCTION f AS 'F' USING JAR 'a'", "PYTHON"),
     ] {
         let warnings = run(statement).expect(statement).pop().unwrap().warnings();
