@@ -16,6 +16,7 @@ mod running_time;
 mod single_reader;
 mod state;
 mod stored_steps;
+mod value_forms;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -158,6 +159,7 @@ pub(crate) async fn examine(
 ) -> Result<(PreparedJob, Option<(Origin, RestorePoint)>, Judgement), Vec<Problem>> {
     let mut graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
     let keeps_steps = take_keep_steps(&mut graph);
+    let graph = value_forms::submitted(graph, context.registry.connectors());
     let graph = with_functions(with_defaults(graph, context), context).await?;
     let graph = declarations::with_declarations(graph, context).await?;
     let mut job = plan(graph, context).await?;

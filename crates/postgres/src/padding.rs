@@ -1,54 +1,57 @@
-//! Decides which columns of the type `char(n)` are read without the blanks that fill them up. *Pure*.
-//!
-//! PostgreSQL prints those blanks, and ignores them in comparisons. A job compares texts exactly, and its
-//! planner does not know the table's types. So the planner names the columns that a query compares with a
-//! literal, and the reader trims those that turn out to be `char(n)`. All others stay as they are printed.
+//! Columns of the type `char(n)` are read without the blanks that fill them up: PostgreSQL prints those and
+//! ignores them in comparisons, but a job compares texts exactly. *Pure*.
 
-use weir_connector_spec::Takes::{Choice, Texts};
-use weir_connector_spec::{Declared, Setting, setting};
+use weir_connector_api::Result;
+use weir_connector_spec::Takes::Ignored;
+use weir_connector_spec::{Setting, setting};
 use weir_core::Settings;
 
-/// What the settings of a reader say of the padding.
+use crate::refused;
+
+const CHOICE: &str = "char_padding";
+/// The coordinator leaves it, or adds it, in a job whose state Weir 0.3 has begun.
+const COMPARED_COLUMNS: &str = "compared_columns";
+
+/// What the settings say of the padding in a job's state. They change no value that is read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Padding {
-    /// Whether all columns are trimmed, or none; `None` if the user has not chosen.
-    trims_all: Option<bool>,
-    compared_columns: Vec<String>,
+    is_demanded: bool,
+    /// The only columns that the state has without padding; `None` if it has all so.
+    trimmed_in_state: Option<Vec<String>>,
 }
 
 impl Padding {
     /// The name of the type in `pg_type`.
     pub const TYPE_NAME: &str = "bpchar";
-    /// The name of the setting that SQL fills in.
-    pub const COMPARED_COLUMNS: &str = "compared_columns";
     /// The settings that a kind declares for it.
     pub const SETTINGS: &[Setting] = &[
-        setting(
-            "char_padding",
-            Choice(&["keep", "trim"]),
-            "The trailing blanks of PostgreSQL's `char(n)`; by default trimmed only in `compared_columns`.",
-        )
-        .in_sql(),
-        setting(Self::COMPARED_COLUMNS, Texts, "Set by SQL: the columns that are compared with a literal."),
+        setting(CHOICE, Ignored, "PostgreSQL's `char(n)` is always read without its padding.").in_sql(),
+        setting(COMPARED_COLUMNS, Ignored, ""),
     ];
 
-    /// Reads those settings.
+    /// Reads those settings. A stored job with `keep` must open, so only [`Padding::check`] refuses that.
     pub fn read(settings: &Settings<'_>) -> Padding {
-        let own = Declared::new(&[Self::SETTINGS], settings);
-        Padding {
-            trims_all: own.get::<&str>("char_padding").map(|choice| choice == "trim"),
-            compared_columns: own.value(Self::COMPARED_COLUMNS),
+        let choice = settings.choice(CHOICE, &["keep", "trim"]);
+        let trimmed_in_state = settings.texts(COMPARED_COLUMNS).filter(|_| choice.is_none());
+        Padding { is_demanded: choice == Some("keep"), trimmed_in_state }
+    }
+
+    /// Checks that a column of the type may be trimmed.
+    ///
+    /// **Errors**: the settings ask for its padding, or the state may have it.
+    pub fn check(&self, column: &str) -> Result<()> {
+        if self.is_demanded {
+            return Err(refused(format!(
+                "the column '{column}' is always read without its padding: remove 'char-padding' (in YAML \
+                 'char_padding'), use RPAD where you need the blanks, and rebuild the job if it has state"
+            )));
         }
-    }
-
-    /// Whether the user has chosen for all columns.
-    pub fn is_chosen(&self) -> bool {
-        self.trims_all.is_some()
-    }
-
-    /// Whether a column of the job is trimmed. `type_name` is as for [`crate::values::fits`].
-    pub fn trims(&self, column: &str, type_name: &str) -> bool {
-        let is_compared = || self.compared_columns.iter().any(|name| name == column);
-        type_name == Self::TYPE_NAME && self.trims_all.unwrap_or_else(is_compared)
+        if self.trimmed_in_state.as_ref().is_some_and(|names| names.iter().all(|name| name != column)) {
+            return Err(refused(format!(
+                "the column '{column}' is read without its padding, but Weir 0.3 may have left padded values \
+                 in the job's state or keys: run `weir apply --rebuild`, or start the job without state"
+            )));
+        }
+        Ok(())
     }
 }

@@ -41,8 +41,6 @@ pub struct JobBuilder {
     pub sorted: BTreeSet<String>,
     /// The aggregates and rankings of its queries whose results update.
     pub summaries: BTreeSet<String>,
-    /// By the uid of a source or lookup, its text columns that may be compared with a literal.
-    pub texts_near_literals: BTreeMap<String, BTreeSet<String>>,
     /// By the uid of a source or lookup, the table that it reads.
     pub read_tables: BTreeMap<String, ReadTable>,
     /// Options of its tables that do not do what they do in Flink.

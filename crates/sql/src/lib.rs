@@ -17,7 +17,6 @@ pub mod tables;
 mod unknown_name;
 
 pub use problem::{Position, Result, SqlProblem};
-pub use session::padding::COMPARED_COLUMNS;
 pub use session::{ClusterCatalog, JobCommand, PreparedJob, ResultStream, Session, Step};
 pub use settings::SessionSettings;
 pub use sql_type::{Column, SqlType};

@@ -18,7 +18,6 @@ mod like;
 mod models;
 mod outside;
 mod overwrite;
-pub(crate) mod padding;
 mod relations;
 mod show;
 

@@ -1,7 +1,5 @@
 //! Lets a restored job, its sources and its sinks keep the defaults that they had in the checkpoint (pure).
 
-use std::collections::BTreeMap;
-
 use prost::Message;
 use weir_checkpoint::Manifest;
 use weir_connector_api::Registry;
@@ -9,7 +7,6 @@ use weir_connector_spec::Connectors;
 use weir_connector_spec::time_zone::{LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED};
 use weir_core::{Problem, Value};
 use weir_proto::{convert, v1};
-use weir_sql::COMPARED_COLUMNS;
 
 /// The graph with those defaults. Judging the state reports a checkpoint whose graph cannot be read.
 pub(super) fn with_earlier_defaults(
@@ -32,64 +29,9 @@ pub(super) fn with_earlier_defaults(
             }
         }
     }
-    keep_padding(&mut graph, &earlier);
+    super::value_forms::keep_marks(&mut graph, &earlier, registry.connectors());
     risks.extend(keep_utc(&mut graph, &earlier, registry.connectors()));
     graph
-}
-
-/// Each table trims the `char(n)` columns that it trimmed before, whatever the query compares now: a
-/// retraction must equal its row, and a key that in state. If that leaves a compared column padded, new
-/// tables trim nothing either, since they may be joined with it.
-fn keep_padding(graph: &mut v1::JobGraph, earlier: &v1::JobGraph) {
-    let namesake = |operator: &v1::Operator| {
-        earlier.operators.iter().find(|before| before.uid == operator.uid && before.kind == operator.kind)
-    };
-    let stays_padded = graph.operators.iter().any(|operator| {
-        let before = namesake(operator).map(compared_columns);
-        before.is_some_and(|before| compared_columns(operator).iter().any(|name| !before.contains(name)))
-    });
-    for operator in &mut graph.operators {
-        let columns = match namesake(operator) {
-            Some(before) => compared_columns(before),
-            None if stays_padded => Vec::new(),
-            None => continue,
-        };
-        if columns != compared_columns(operator) {
-            set_compared_columns(operator, columns);
-        }
-    }
-}
-
-fn compared_columns(operator: &v1::Operator) -> Vec<Value> {
-    let mut settings = convert::struct_to_map(operator.settings.clone()).unwrap_or_default();
-    match table_settings(&operator.kind, &mut settings).and_then(|table| table.remove(COMPARED_COLUMNS)) {
-        Some(Value::List(columns)) => columns,
-        _ => Vec::new(),
-    }
-}
-
-fn set_compared_columns(operator: &mut v1::Operator, columns: Vec<Value>) {
-    let Ok(mut settings) = convert::struct_to_map(operator.settings.clone()) else { return };
-    let Some(table) = table_settings(&operator.kind, &mut settings) else { return };
-    if columns.is_empty() {
-        table.remove(COMPARED_COLUMNS);
-    } else if table.get("kind").is_none_or(|kind| kind.as_text() == Some("jdbc")) {
-        // A lookup keeps its uid with a table of another kind, which would refuse the setting.
-        table.insert(COMPARED_COLUMNS.to_owned(), Value::List(columns));
-    }
-    operator.settings = Some(convert::map_to_struct(&settings));
-}
-
-/// The settings of the table that an operator of this kind reads, writes or looks up.
-fn table_settings<'a>(
-    kind: &str,
-    settings: &'a mut BTreeMap<String, Value>,
-) -> Option<&'a mut BTreeMap<String, Value>> {
-    if kind != "lookup" {
-        return Some(settings);
-    }
-    let Value::Map(table) = settings.get_mut("table")? else { return None };
-    Some(table)
 }
 
 /// A job that has converted the times of its databases in UTC goes on so, whatever the session's zone: in
@@ -194,32 +136,6 @@ mod tests {
             v1::Operator { uid: name.to_owned(), kind: "db".to_owned(), settings, ..Default::default() }
         };
         v1::JobGraph { operators: tables.iter().map(operator).collect(), ..Default::default() }
-    }
-
-    /// Operators whose uid is their kind, each with whether it trims `status`.
-    fn trimming(tables: &[(&str, bool)]) -> v1::JobGraph {
-        let operator = |&(kind, trims): &(&str, bool)| {
-            let mut settings = BTreeMap::from([("kind".to_owned(), Value::from("jdbc"))]);
-            if trims {
-                settings.insert(COMPARED_COLUMNS.to_owned(), Value::List(vec![Value::from("status")]));
-            }
-            if kind == "lookup" {
-                settings = BTreeMap::from([("table".to_owned(), Value::Map(settings))]);
-            }
-            let settings = Some(convert::map_to_struct(&settings));
-            v1::Operator { uid: kind.to_owned(), kind: kind.to_owned(), settings, ..Default::default() }
-        };
-        v1::JobGraph { operators: tables.iter().map(operator).collect(), ..Default::default() }
-    }
-
-    #[test]
-    fn all_tables_of_a_restored_job_trim_alike() {
-        for (trimmed, is_compared) in [(false, true), (true, false), (true, true)] {
-            let earlier = trimming(&[("source", trimmed), ("lookup", trimmed)]);
-            let mut graph = trimming(&[("source", is_compared), ("lookup", is_compared), ("new", true)]);
-            keep_padding(&mut graph, &earlier);
-            assert_eq!(graph, trimming(&[("source", trimmed), ("lookup", trimmed), ("new", trimmed)]));
-        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::{PreparedJob, whole_job};
 /// revisions that 0.3 stored have it.
 const EARLIER_PLAN: &str = "earlier_plan";
 /// The settings in which the sinks of 0.2 have their keys.
-const KEYS_OF_SINKS: [&str; 5] = ["key", "table_key", "upsert_key", "primary_key", "commands"];
+pub(super) const KEYS_OF_SINKS: [&str; 5] = ["key", "table_key", "upsert_key", "primary_key", "commands"];
 /// Why today's plan of a script cannot take the state of old steps.
 const OLD_STATE: &str = "the checkpoint has times with all their microseconds, or the rounded sums of a \
                          variance, as Weir 0.2 planned them";

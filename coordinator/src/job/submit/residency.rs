@@ -28,6 +28,7 @@ pub(crate) async fn plan_to_run(
     graph: v1::JobGraph,
     context: &CoordinatorContext,
 ) -> Result<PreparedJob, Vec<Problem>> {
+    let graph = super::value_forms::stored(graph, context.registry.connectors());
     let job = plan(graph, context).await?;
     places::check(&job.plan, &context.registry).map(|()| job)
 }

@@ -6,7 +6,7 @@ use weir_postgres::values::RowDecoder;
 use weir_postgres::{Padding, refused};
 
 use crate::address::{Address, ZeroDates};
-use crate::dialect::{CheckedRow, list};
+use crate::dialect::CheckedRow;
 use crate::table::{Column, Holds, Target};
 use crate::writer::BAD_RECORD;
 
@@ -40,31 +40,16 @@ pub fn asked_fields(address: &Address, fields: &Fields, target: &Target) -> Fiel
     fields.iter().zip(&target.columns).map(asked).collect()
 }
 
-/// The warning for columns that keep or lose their padding although nobody has chosen that.
-pub fn padding_risk(address: &Address, fields: &Fields, target: &Target) -> Option<String> {
-    let names = |is_trimmed: bool| {
-        let is_named = |(field, column): &(&FieldRef, &Column)| {
-            column.printed_as == Padding::TYPE_NAME
-                && column.type_name != "character(1)"
-                && address.padding.trims(field.name(), &column.printed_as) == is_trimmed
-        };
-        let named = fields.iter().zip(&target.columns).filter(is_named);
-        Some(list(named, ", ", |(field, _)| format!("'{}'", field.name()))).filter(|names| !names.is_empty())
-    };
-    let table = &target.table.quoted;
-    let padded = names(false).map(|names| {
-        format!(
-            "{table} fills {names} up with blanks, so a shorter value does not equal the same text from \
-             elsewhere. "
-        )
-    });
-    let trimmed = names(true).map(|names| {
-        format!("{table} is read without the blanks that fill up {names}, for a comparison with a literal. ")
-    });
-    let findings: String = padded.into_iter().chain(trimmed).collect();
-    (!findings.is_empty() && !address.padding.is_chosen()).then(|| {
-        format!("{findings}Set 'char-padding' (in YAML 'char_padding') to 'trim' to drop them, or to 'keep'")
-    })
+/// The names of the fields that are read from a `char(n)` of PostgreSQL.
+fn char_fields<'a>(fields: &'a Fields, target: &Target) -> Vec<&'a str> {
+    let pairs = fields.iter().zip(&target.columns);
+    let of_type = pairs.filter(|(_, column)| column.printed_as == Padding::TYPE_NAME);
+    of_type.map(|(field, _)| field.name().as_str()).collect()
+}
+
+/// Refuses a job that asks for the padding of one of those, or may have it in its state.
+pub fn check_padding(address: &Address, fields: &Fields, target: &Target) -> Result<()> {
+    char_fields(fields, target).into_iter().try_for_each(|name| address.padding.check(name))
 }
 
 impl<'a> Decoder<'a> {
@@ -86,10 +71,9 @@ impl<'a> Decoder<'a> {
         }
         let mut rows =
             RowDecoder::for_job(fields, &address.times, &exact).map_err(OperatorError::internal)?;
-        for (field, column) in fields.iter().zip(&target.columns) {
-            if address.padding.trims(field.name(), &column.printed_as) {
-                rows.trim(field.name());
-            }
+        check_padding(address, fields, target)?;
+        for name in char_fields(fields, target) {
+            rows.trim(name);
         }
         let Address { zero_dates, is_strict, .. } = *address;
         let target_key = address.target_key.clone();

@@ -18,7 +18,7 @@ use weir_postgres::refused;
 use weir_postgres::values::suggestion;
 
 use crate::address::Address;
-use crate::decode::{Decoder, asked_fields, padding_risk};
+use crate::decode::{Decoder, asked_fields, check_padding};
 use crate::dialect::{Cause, CheckedRow};
 use crate::encode::{Digits, Encoder, Style};
 use crate::link::{Link, in_time};
@@ -66,7 +66,7 @@ impl LookupFactory for JdbcLookup {
         let checking = async {
             let (mut link, target) = table.connect().await?;
             link.check_rights(&target, &["SELECT"]).await?;
-            Ok(Vec::from_iter(padding_risk(&table.address, table.schema.fields(), &target)))
+            check_padding(&table.address, table.schema.fields(), &target).map(|()| Vec::new())
         };
         or_risk(checking.await)
     }

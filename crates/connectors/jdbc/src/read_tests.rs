@@ -250,24 +250,30 @@ async fn scan_without_a_key_goes_on_from_a_released_position() {
     let mut reader = JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();
     let mut output = SourceOutput::default();
     source_contract::read(reader.as_mut(), usize::MAX, &mut output).await.unwrap();
-    assert_eq!(output.rows.into_values().flatten().collect::<Vec<_>>(), ["b "]);
+    assert_eq!(output.rows.into_values().flatten().collect::<Vec<_>>(), ["b"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn only_char_columns_that_are_compared_or_chosen_lose_their_padding() {
+async fn char_columns_lose_their_padding_and_never_mix_with_padded_ones() {
     let database = Database::Postgres(weir_testkit::PostgresServer::start());
     database.sql("CREATE TABLE t (a CHAR(3), b CHAR(3), c TEXT); INSERT INTO t VALUES ('a', 'b', 'c ')");
-    for (choice, row, is_warned) in
-        [(None, "a,b  ,c ", true), (Some("trim"), "a,b,c ", false), (Some("keep"), "a  ,b  ,c ", false)]
-    {
-        let mut settings = database.settings("t", &[("schema", "a STRING, b STRING, c STRING")]);
-        settings.insert("compared_columns".to_owned(), texts(["a", "c"]));
-        settings.extend(choice.map(|choice| ("char_padding".to_owned(), choice.into())));
-        let warnings = JdbcSource.configured(&settings).input_warnings().await.concat();
-        assert_eq!(warnings.contains("fills 'b' up"), is_warned, "{warnings}");
-        assert_eq!(warnings.contains("that fill up 'a',"), is_warned, "{warnings}");
-        weir_testkit::rules::SourceCheck::new(&JdbcSource, settings).values(&[row]).await;
-    }
+    let schema = ("schema", "a STRING, b STRING, c STRING");
+    let keeping = database.settings("t", &[schema, ("char_padding", "keep")]);
+    let error = JdbcSource.configured(&keeping).enumerate(1).await.expect_err("refused");
+    assert!(error.message.contains("remove 'char-padding'"), "{error}");
+
+    let mut settings = database.settings("t", &[schema]);
+    let splits = JdbcSource.configured(&settings).enumerate(1).await.unwrap();
+    settings.insert("compared_columns".to_owned(), texts(["a", "c"]));
+    let mut reader = JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();
+    let mut output = SourceOutput::default();
+    let Err(error) = source_contract::read(reader.as_mut(), usize::MAX, &mut output).await else {
+        panic!("the scan went on");
+    };
+    assert!(error.message.contains("'b' is read without its padding, but"), "{error}");
+    // As in a rebuild.
+    settings.insert("char_padding".to_owned(), "trim".into());
+    weir_testkit::rules::SourceCheck::new(&JdbcSource, settings).values(&["a,b,c "]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

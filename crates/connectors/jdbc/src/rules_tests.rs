@@ -170,7 +170,7 @@ async fn values_that_sql_lacks() -> Values {
          INSERT INTO t VALUES (2 / 3.0, 'infinity', 'a', '10.0.0.1', true), ('NaN', NULL, NULL, NULL, NULL)",
     );
     source(&database, "n DECIMAL(4,2), d DATE, c STRING, i STRING, b STRING", &[])
-        .values(&["0.67,9999-12-31,a  ,10.0.0.1,t", ",,,,"])
+        .values(&["0.67,9999-12-31,a,10.0.0.1,t", ",,,,"])
         .await
 }
 

@@ -166,6 +166,7 @@ impl Sink for SinkSettings {
     fn keyed_target(&self, given: &SettingsMap, input: &Schema) -> Option<KeyedTarget> {
         let is_read = |field: &&FieldRef| self.key.contains(field.name()) || is_readable(field.data_type());
         let columns: Fields = written(input).iter().filter(is_read).cloned().collect();
+        // Workers of 0.3 trim only on request.
         let given =
             changed(given, &[], [("char_padding", "trim".into()), ("ignore_replacement", true.into())]);
         (!self.key.is_empty())

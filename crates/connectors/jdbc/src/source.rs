@@ -21,7 +21,7 @@ use weir_postgres::refused;
 use weir_postgres::values::RowDecoder;
 
 use crate::address::Address;
-use crate::decode::padding_risk;
+use crate::decode::check_padding;
 use crate::dialect::Statement;
 use crate::history::{History, identity};
 use crate::link::Link;
@@ -141,12 +141,6 @@ async fn risk_of_ranges(SourceSettings { address, ranges, .. }: &SourceSettings)
     ))
 }
 
-async fn risk_of_padding(SourceSettings { address, schema, .. }: &SourceSettings) -> Option<String> {
-    let describing = async { Link::open(address).await?.table(address).await };
-    let table = tokio::time::timeout(SEARCH_TIMEOUT, describing).await.ok()?.ok()?;
-    padding_risk(address, schema.fields(), &table.readable(schema.fields(), &[]).ok()?)
-}
-
 /// Makes sources that read a table of a database once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JdbcSource;
@@ -179,6 +173,7 @@ impl Source for SourceSettings {
         let mut link = Link::open(&address).await?;
         let table = link.table(&address).await?;
         let mut target = address.scanned(&table, schema.fields())?;
+        check_padding(&address, schema.fields(), &target)?;
         target.columns.extend(table.target(&table.page_key, &[])?.columns);
         if let Some(range) = ranges.first() {
             let column = table.column(&range.column)?;
@@ -209,8 +204,7 @@ impl Source for SourceSettings {
     }
 
     async fn input_warnings(self: Box<Self>) -> Vec<String> {
-        let (of_ranges, of_padding) = tokio::join!(risk_of_ranges(&self), risk_of_padding(&self));
-        of_ranges.into_iter().chain(of_padding).collect()
+        Vec::from_iter(risk_of_ranges(&self).await)
     }
 
     fn check_restore(&self, descriptions: &[Value]) -> Result<()> {

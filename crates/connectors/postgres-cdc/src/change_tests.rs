@@ -33,7 +33,7 @@ async fn snapshot_and_changes_agree_on_all_types_over_tls_with_scram() {
     );
     database.psql(r#"DELETE FROM "Odd ""name""#);
     job.catch_up(&database).await;
-    let row = "00000000-0000-0000-0000-000000000001,true,0.1,12.50,ü  ,ok,{\"k\": 1},00ff,2024-02-29,\
+    let row = "00000000-0000-0000-0000-000000000001,true,0.1,12.50,ü,ok,{\"k\": 1},00ff,2024-02-29,\
                12:00:00.250,2024-01-01T10:00:00Z,[x y],::1";
     assert_eq!(job.seen.changes, [format!("+I {row}"), format!("-D {row}")]);
 }
@@ -349,18 +349,18 @@ async fn g9_old_row_has_the_default_of_a_column_that_was_added() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn padding_is_dropped_in_snapshot_and_changes_for_as_long_as_the_state_lasts() {
+async fn padding_is_dropped_in_snapshot_and_changes_and_cannot_be_kept() {
     let database = server(&[]);
     create(&database, "t", "code char(5), note text");
     database.psql("INSERT INTO t VALUES (1, 'DE', 'a '), (2, 'FR', 'b')");
-    let padded = settings(&database, "t", &["id INT", "code STRING", "note STRING"], 1);
-    let mut job = Job::started(&database, &with(&padded, &[("char_padding", "trim")])).await;
+    let given = settings(&database, "t", &["id INT", "code STRING", "note STRING"], 1);
+    let mut job = Job::started(&database, &given).await;
     database.psql("UPDATE t SET code = 'IT' WHERE id = 2");
     job.catch_up(&database).await;
     job.assert_rows(&database, "SELECT id, code::text, note FROM t");
 
     job.restore(&job.checkpoint());
-    job.settings = padded;
+    job.settings = with(&given, &[("char_padding", "keep")]);
     let error = job.failure().await;
-    assert!(error.message.contains("'code' without its padding"), "{error}");
+    assert!(error.message.contains("remove 'char-padding'"), "{error}");
 }

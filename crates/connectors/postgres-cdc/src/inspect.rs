@@ -10,7 +10,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
 use weir_connector_api::{OperatorError, Result};
 use weir_core::data_type;
-use weir_postgres::{Column, Connection, Table, UniqueIndex, failure, quote, values};
+use weir_postgres::{Column, Connection, Padding, Table, UniqueIndex, failure, quote, values};
 
 use crate::identity::{Identity, differing, is_text, type_signature};
 use crate::position::Key;
@@ -214,14 +214,10 @@ impl Followed {
     fn check_padding(&self, was: &Identity) -> Result<()> {
         let Identity { types, trimmed, .. } = &self.identity;
         let mut kept = types.keys().filter(|name| was.types.get(*name) == types.get(*name));
-        let Some(column) = kept.find(|name| was.trimmed.contains(name) != trimmed.contains(name)) else {
+        let Some(column) = kept.find(|name| trimmed.contains(name) && !was.trimmed.contains(name)) else {
             return Ok(());
         };
-        let how = if was.trimmed.contains(column) { "without" } else { "with" };
-        Err(not_ready(
-            format!("the job's state has the column '{column}' {how} its padding"),
-            format!("leave 'char-padding' as it was, or {REBUILD}"),
-        ))
+        Err(not_ready(format!("the job's state has the column '{column}' with its padding"), REBUILD))
     }
 
     /// Checks that a row that was a bad record is still one. Otherwise the job would retract what it never
@@ -367,12 +363,13 @@ async fn check_columns(
             return Err(not_ready(problem, format!("run: GRANT SELECT ON {table_name} TO {user}")));
         }
         let is_sent = settings.start == Start::Snapshot || publication::can_publish(row.get(5), version);
-        let (base_type, declared) = (row.get(0), settings.fields.get(index).map(|field| &**field));
+        let (base_type, declared) = (row.get::<_, &str>(0), settings.fields.get(index).map(|field| &**field));
         check_column(column, base_type, declared, is_sent)?;
         if declared.is_some_and(|field| settings.is_shifted(field, base_type)) {
             identity.zones.insert(column.name.clone(), settings.zone_name.clone());
         }
-        if declared.is_some() && settings.padding.trims(&column.name, base_type) {
+        if declared.is_some() && base_type == Padding::TYPE_NAME {
+            settings.padding.check(&column.name)?;
             identity.trimmed.push(column.name.clone());
         }
         identity.types.insert(column.name.clone(), type_signature(column.type_oid, column.type_modifier));

@@ -325,9 +325,10 @@ fn texts(value: Option<&Value>) -> Vec<&str> {
     }
 }
 
-/// Another password gives the same rows. Another user may not.
+/// Another password gives the same rows. Another user may not. The table itself checks the padding.
 fn lookup_table(mut table: BTreeMap<String, Value>) -> Digest {
-    table.retain(|name, _| !name.ends_with("password"));
+    let is_of_padding = |name: &str| matches!(name, "char_padding" | "compared_columns");
+    table.retain(|name, _| !name.ends_with("password") && !is_of_padding(name));
     digest(format!("{:?}", Value::Map(table)))
 }
 
@@ -732,10 +733,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn password_of_a_lookup_leaves_no_trace() {
+    fn password_and_compared_columns_of_a_lookup_leave_no_trace() {
         for (name, is_same) in [("password", true), ("sentinel_password", true), ("url", false)] {
             let with = |value: &str| lookup_table([(name.to_owned(), Value::from(value))].into());
             assert_eq!(with("a") == with("b"), is_same, "{name}");
         }
+        let compared = [("compared_columns".to_owned(), Value::from("a"))];
+        assert!(lookup_table(compared.into()) == lookup_table(BTreeMap::new()));
     }
 }

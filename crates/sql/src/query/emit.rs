@@ -55,8 +55,6 @@ struct Emitter<'a> {
     whole_times: StoredColumns,
     /// The longest delay of a watermark among the tables that are scanned so far.
     disorder_us: i64,
-    /// The text columns that may be compared with a literal.
-    texts_near_literals: StoredColumns,
 }
 
 /// A node with the columns of it that are read.
@@ -98,7 +96,6 @@ pub(super) fn emit(
         needed_partitions: pruning::needs(plan, roots),
         whole_times: plan.whole_times(&needs)?,
         disorder_us: 0,
-        texts_near_literals: plan.texts_near_literals(&needs)?,
     };
     let (mut steps, mut reads_late) = (Vec::new(), BTreeSet::new());
     for (id, node) in plan.nodes.iter().enumerate() {
@@ -302,7 +299,6 @@ impl<'a> Emitter<'a> {
         stream.uid = tables::source(&table, &read, &whole, options, self.settings, self.job)?;
         let source_uid = self.job.operators[source].uid.clone();
         self.job.note_read(&source_uid, &table);
-        self.note_texts_near_literals(source_uid, name);
         if let Some(conditions) = conditions.filter(|all| !all.is_empty() && tables::skips_rows(&table)) {
             let widened = conditions.into_iter().map(|condition| push_down::before_cut(condition, &table));
             self.job.operators[source]
@@ -321,12 +317,6 @@ impl<'a> Emitter<'a> {
             self.time_changes(step, &mut stream, &clocks, ChangeTime::Value);
         }
         Ok(stream)
-    }
-
-    /// Notes them for the operator that reads a table.
-    fn note_texts_near_literals(&mut self, uid: String, table: &str) {
-        let names = self.texts_near_literals.get(table).cloned().unwrap_or_default();
-        self.job.texts_near_literals.insert(uid, names);
     }
 
     fn one_row(&mut self) -> Result<Stream> {

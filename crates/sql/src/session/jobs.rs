@@ -106,7 +106,6 @@ impl Preparation<'_> {
         for operator in builder.operators.iter_mut().filter(|_| result.is_some()) {
             self.session.catalog.connectors.rules_of_kind(&operator.kind).for_select(&mut operator.settings);
         }
-        self.session.name_compared_columns(work, &plan.outputs, &mut builder);
         lateness::follow_order_of_files(&mut builder.operators, &self.session.catalog.connectors);
         let settings = &self.session.settings;
         // A batch gives only final rows.

@@ -37,7 +37,7 @@ const SETTINGS: &str = "\
     brokers commands compression convert delimiter delivery end fields fold_updates format group header \
     headers idempotency_key item_delimiter key key_format key_in_value label metadata not_in_value null path \
     offset_reset partition_by properties recursive roll_bytes rows schema_registry split_bytes start \
-    timestamp timestamps topic upsert url watch compared_columns needed_rows table user";
+    timestamp timestamps topic upsert url watch needed_rows table user";
 const CDC_SETTINGS: &str = "database_name hostname json_geometries key_by_table ssl_mode table_name username";
 
 pub(crate) struct FakeConnectors;
@@ -417,7 +417,6 @@ fn keys_of_flink_become_the_configuration_of_jobs() {
                 column: t
                 idle_timeout: 1 min
                 max_out_of_orderness: 5 s
-                per_row: true
               project
         "#]],
     );
@@ -446,7 +445,6 @@ fn files_get_the_final_rows_of_a_query_that_updates() {
               watermark
                 column: t
                 max_out_of_orderness: 5 s
-                per_row: true
               project
               group_aggregate
               project
@@ -651,7 +649,7 @@ INSERT INTO counts /*+ OPTIONS('pat' = 'x') */ SELECT page, 1 FROM clicks;",
             line 2, column 13: the query updates its rows, but its input has no end, and files can only get the final rows: write 'counts' with 'delta' or 'dynamodb' or 'elasticsearch-7' or 'elasticsearch-8' or 'iceberg' or 'jdbc' or 'opensearch' or 'opensearch-2' or 'redis' or 'upsert-kafka' and a PRIMARY KEY, or group by a window, whose results are final
             line 3, column 13: 'endless' is a table of 'datagen', which can only be read
             line 5, column 3: table 'fast', 'rows-per-second': expected a whole number from 0 to 1000, found text: "all"
-            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: avro_schema, brokers, commands, compared_columns, compression, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, keep_legacy_schema, key, key_format, key_in_value, label, max_request_bytes, metadata, needed_rows, not_in_value, null, offset_reset, overwrite, partition_by, path, properties, rate, recursive, roll_bytes, rows, schema, schema_registry, split_bytes, start, table, timestamp, timestamps, topic, upsert, url, user, watch (did you mean 'rows'?)
+            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: avro_schema, brokers, commands, compression, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, keep_legacy_schema, key, key_format, key_in_value, label, max_request_bytes, metadata, needed_rows, not_in_value, null, offset_reset, overwrite, partition_by, path, properties, rate, recursive, roll_bytes, rows, schema, schema_registry, split_bytes, start, table, timestamp, timestamps, topic, upsert, url, user, watch (did you mean 'rows'?)
             line 8, column 13: the query updates its rows, but a table of 'http' takes only new rows: write 'hook' with 'delta' or 'dynamodb' or 'elasticsearch-7' or 'elasticsearch-8' or 'iceberg' or 'jdbc' or 'opensearch' or 'opensearch-2' or 'redis' or 'upsert-kafka' and a PRIMARY KEY, or group by a window, whose results are final
             line 9, column 15: 'hook' is a table of 'http', which can only be written
             line 10, column 20: table 'counts', 'pat': the connector 'filesystem' has no such option; `weir connectors` lists them (did you mean 'path'?)

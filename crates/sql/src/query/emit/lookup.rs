@@ -103,7 +103,6 @@ impl Emitter<'_> {
         settings.extend(condition.map(|condition| ("condition", text(input.lower(&condition).text()))));
         input.uid = self.job.add((&self.place.0, self.place.1), "lookup", &[&input.uid], settings);
         self.job.note_read(&input.uid, &table);
-        self.note_texts_near_literals(input.uid.clone(), &lookup.table);
         input.keys.clear();
         Ok(input)
     }

@@ -21,42 +21,26 @@ type Group = usize;
 type Groups = BTreeMap<String, Group>;
 
 struct Links {
-    /// The types of the stored columns that are followed.
-    is_followed: fn(&SqlType) -> bool,
     /// For each group the one that it was merged into, or itself.
     parents: Vec<Group>,
     /// By table and column.
     stored: BTreeMap<(String, String), Group>,
     /// The groups with the key of a lookup or of a table of changes.
     keys: Vec<Group>,
-    /// The groups that may meet a text in quotes.
-    quoted: Vec<Group>,
 }
 
 impl Plan<'_> {
     /// The timestamps that keep their microseconds. Cut, two rows of a table of changes could get the same
     /// key, and a lookup would miss its row. `needs` is what [`Plan::needs`] gives.
     pub(in crate::query) fn whole_times(&self, needs: &[Option<Names>]) -> Result<StoredColumns> {
-        let links = Links::of(self, needs, |sql_type| sql_type.is_timestamp() || sql_type.is_nested())?;
+        let links = Links::of(self, needs)?;
         Ok(links.columns_in(&links.keys))
-    }
-
-    /// The text columns that may be compared with a literal, and those that they meet.
-    pub(in crate::query) fn texts_near_literals(&self, needs: &[Option<Names>]) -> Result<StoredColumns> {
-        let links = Links::of(self, needs, |sql_type| *sql_type == SqlType::String)?;
-        Ok(links.columns_in(&links.quoted))
     }
 }
 
 impl Links {
-    fn of(plan: &Plan<'_>, needs: &[Option<Names>], is_followed: fn(&SqlType) -> bool) -> Result<Links> {
-        let mut links = Links {
-            is_followed,
-            parents: Vec::new(),
-            stored: BTreeMap::new(),
-            keys: Vec::new(),
-            quoted: Vec::new(),
-        };
+    fn of(plan: &Plan<'_>, needs: &[Option<Names>]) -> Result<Links> {
+        let mut links = Links { parents: Vec::new(), stored: BTreeMap::new(), keys: Vec::new() };
         let mut results = BTreeMap::<NodeId, Groups>::new();
         for (id, node) in plan.nodes.iter().enumerate() {
             let Some(needed) = &needs[id] else { continue };
@@ -85,7 +69,6 @@ impl Links {
                     let sought = self.link(value, &input);
                     self.merge(sought.into_iter().chain([group]));
                     self.keys.push(group);
-                    self.quoted.extend(has_literal(value).then_some(group));
                 }
             }
         }
@@ -102,10 +85,6 @@ impl Links {
                 aggregate.keys.iter().map(|(name, value)| (name, value)).chain(calls).collect()
             }
             _ => {
-                if matches!(op, Op::Ready(_)) {
-                    // Its expressions are text already.
-                    self.quoted.extend(named);
-                }
                 // A new column may be made of all that the node reads.
                 let is_new = |name: &&String| match op {
                     Op::Ready(_) => true,
@@ -151,7 +130,7 @@ impl Links {
 
     /// `None` if columns of this type are not followed.
     fn stored_group(&mut self, table: &str, column: &str, sql_type: &SqlType) -> Option<Group> {
-        if !(self.is_followed)(sql_type) {
+        if !sql_type.is_timestamp() && !sql_type.is_nested() {
             return None;
         }
         let new = self.parents.len();
@@ -162,9 +141,7 @@ impl Links {
 
     /// Links the columns of an expression, and returns their group.
     fn link(&mut self, value: &Scalar, groups: &Groups) -> Option<Group> {
-        let group = self.merge(value.columns().into_iter().filter_map(|name| groups.get(name).copied()))?;
-        self.quoted.extend(has_literal(value).then_some(group));
-        Some(group)
+        self.merge(value.columns().into_iter().filter_map(|name| groups.get(name).copied()))
     }
 
     fn merge(&mut self, groups: impl Iterator<Item = Group>) -> Option<Group> {
@@ -197,8 +174,4 @@ impl Links {
 
 fn arguments_by_result(call: &Call) -> impl Iterator<Item = (&String, &Scalar)> {
     call.arguments.iter().map(|argument| (&call.result.name, argument))
-}
-
-fn has_literal(value: &Scalar) -> bool {
-    value.as_column().is_none() && value.text().contains('\'')
 }

@@ -115,68 +115,6 @@ const JDBC: &str =
     "'connector' = 'jdbc', 'url' = 'jdbc:postgresql://db/x', 'table-name' = 't', 'username' = 'u'";
 
 #[test]
-fn tables_of_databases_learn_which_columns_are_compared_with_literals() {
-    for (query, expected) in [
-        ("SELECT * FROM orders", ""),
-        ("SELECT * FROM orders WHERE status = 'OPEN' AND id = '1'", "status"),
-        ("SELECT * FROM renamed WHERE state NOT IN ('NEW', 'OPEN')", "status"),
-        ("SELECT * FROM orders WHERE status IN ('OPEN', 'OPEN  ')", ""),
-        ("SELECT * FROM orders WHERE RTRIM(status) = 'OPEN'", ""),
-        ("SELECT id FROM orders JOIN states ON status = code WHERE code = 'OPEN'", "code status"),
-    ] {
-        let job = job(&format!(
-            "CREATE TABLE orders (id INT, status STRING, note STRING) WITH ({JDBC});
-             CREATE TABLE states (code STRING) WITH ({JDBC});
-             CREATE VIEW renamed (state) AS SELECT status FROM orders; {query}"
-        ));
-        let mut names = Vec::new();
-        for operator in &job.operators {
-            if let Some(Value::List(columns)) = operator.settings.get("compared_columns") {
-                names.extend(columns.iter().filter_map(Value::as_text));
-            }
-        }
-        names.sort_unstable();
-        assert_eq!(names.join(" "), expected, "{query}");
-    }
-}
-
-#[test]
-fn comparison_leaves_a_namesake_in_another_table_alone() {
-    let lookup = "customers FOR SYSTEM_TIME AS OF o.seen";
-    for (other, rest, expected) in [
-        ("customers", "WHERE o.status = 'OPEN'", 1),
-        ("customers", "WHERE c.status = 'OPEN'", 1),
-        ("customers", "AND o.status = c.status WHERE o.status = 'OPEN'", 2),
-        (lookup, "WHERE o.status = 'OPEN'", 1),
-        (lookup, "AND c.status = 'OPEN'", 1),
-        (lookup, "AND o.status = c.status WHERE o.status = 'OPEN'", 2),
-    ] {
-        let query =
-            format!("SELECT o.status, c.status FROM orders o JOIN {other} AS c ON o.id = c.id {rest}");
-        let job = job(&format!(
-            "CREATE TABLE orders (id INT, status STRING, seen AS PROCTIME()) WITH ({JDBC});
-             CREATE TABLE customers (id INT, status STRING) WITH ({JDBC}); {query}"
-        ));
-        assert_eq!(format!("{:?}", job.operators).matches("compared_columns").count(), expected, "{query}");
-    }
-}
-
-#[test]
-fn comparison_leaves_the_tables_of_other_inserts_alone() {
-    let job = job(&format!(
-        "CREATE TABLE filtered (status STRING) WITH ({JDBC});
-         CREATE TABLE copied (status STRING) WITH ({JDBC});
-         CREATE TABLE dropped (status STRING) WITH ('connector' = 'blackhole');
-         EXECUTE STATEMENT SET BEGIN
-           INSERT INTO dropped SELECT status FROM filtered WHERE status = 'OPEN';
-           INSERT INTO dropped SELECT status FROM copied;
-         END"
-    ));
-    let trimming = job.operators.iter().filter(|operator| operator.settings.contains_key("compared_columns"));
-    assert_eq!(Vec::from_iter(trimming.map(|operator| operator.uid.as_str())), ["filtered-jdbc_source"]);
-}
-
-#[test]
 fn like_takes_the_check_of_booleans_along_without_the_options() {
     for (strict, is_taken) in [("true", true), ("false", false)] {
         let script = format!(
