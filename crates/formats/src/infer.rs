@@ -11,13 +11,16 @@ pub(crate) static TYPES: [SqlType; TYPE_COUNT] =
 /// Most columns of a file, as of a table.
 pub(crate) const COLUMNS_MAX: usize = 1_000;
 
+/// The longest record that a source reads by default.
+pub(crate) const RECORD_BYTES_MAX: usize = 1 << 20;
+
 /// Whether a `DOUBLE` has all digits of a whole number.
 pub(crate) fn is_exact_double(number: i64) -> bool {
     number.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS
 }
 
 /// What the values of a column have shown so far.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TypeEvidence {
     /// For each of the [`TYPES`], whether a value does not fit it.
     is_excluded: [bool; TYPE_COUNT],

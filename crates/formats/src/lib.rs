@@ -29,6 +29,7 @@ pub mod spelling;
 pub mod table;
 pub mod text_columns;
 pub mod values;
+mod variety;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -12,7 +12,7 @@ use crate::infer::TypeEvidence;
 use crate::notation::{is_open_date, time_by_pattern};
 
 /// Values that show whether a column has mostly numbers or dates.
-const MAJORITY_VALUES: usize = 200;
+pub(crate) const MAJORITY_VALUES: usize = 200;
 /// Characters of a cell that a message shows.
 const SHOWN_CHARACTERS: usize = 40;
 /// Patterns of a date that begins with its day or month. Those of one group differ only in their order.
@@ -141,7 +141,7 @@ impl TextColumns {
 }
 
 /// Whether a file source reads a text as this type without a pattern.
-fn is_time_of(text: &str, of: &SqlType) -> bool {
+pub(crate) fn is_time_of(text: &str, of: &SqlType) -> bool {
     let is_guessed = || guess_timestamp(text).is_some_and(|time| EventTime(time.instant()).is_sane());
     match of {
         SqlType::Date => !text.contains(':') && is_guessed(),
@@ -161,7 +161,7 @@ pub(crate) fn is_mostly(values: &[Placed<'_>], is_of_kind: impl Fn(&str) -> bool
 }
 
 /// The patterns that differ from that of a date only in the order of its parts.
-fn patterns_like(text: &str) -> Option<Vec<String>> {
+pub(crate) fn patterns_like(text: &str) -> Option<Vec<String>> {
     let with_time =
         |dates: &[&str], time: &str| Vec::from_iter(dates.iter().map(|date| format!("{date}{time}")));
     let mut groups = TIME_PATTERNS.iter().flat_map(|time| DATE_PATTERNS.map(|dates| with_time(dates, time)));

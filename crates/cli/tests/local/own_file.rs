@@ -1,4 +1,4 @@
-//! Tests of `weir sql` on a CSV file without a table: its rows, and the advice of its warnings.
+//! Tests of `weir sql` on a CSV file without a table: its rows, and the advice of its refusals.
 
 use std::process::{Command, Stdio};
 
@@ -33,34 +33,34 @@ fn numbers_and_dates_are_typed_and_can_still_be_parsed() {
 }
 
 #[test]
-fn missing_number_beyond_the_sample_is_null() {
+fn missing_number_after_a_mebibyte_is_null() {
     let filled = format!("2,{}\n", "x".repeat(10_000)).repeat(110);
     let (rows, _) = run(&format!("n,s\n{filled}n/a,NA\n"), "SELECT s FROM 'a.csv' WHERE n IS NULL");
     assert_eq!(rows, ["s", "NA"]);
 }
 
 #[test]
-fn stray_cell_beyond_the_sample_keeps_its_row_where_it_is_only_shown() {
+fn stray_cell_after_a_mebibyte_keeps_its_row_where_it_is_only_shown() {
     let filled = format!("2,{}\n", "x".repeat(10_000)).repeat(110);
     let file = format!("n,s\n1,first\nn/a,second\n{filled}pending,last\n");
     assert_eq!(run(&file, "SELECT n FROM 'a.csv' WHERE s = 'last'").0, ["n", "pending"]);
 }
 
 #[test]
-fn stray_cell_beyond_the_sample_fails_a_query_only_in_a_column_that_needs_its_type() {
+fn stray_cell_after_a_mebibyte_fails_a_query_only_in_a_column_that_needs_its_type() {
     let filled = format!("2,2,{}\n", "x".repeat(10_000)).repeat(110);
     let file = format!("n,m,s\nn/a,n/a,first\n{filled}10,pending,last\n");
     let (rows, errors) = run(&file, "WITH t (s) AS (SELECT n FROM 'a.csv') SELECT MAX(s) AS top FROM t");
     assert_eq!(rows, ["top", "10"], "{errors}");
     assert!(!errors.contains("sample"), "{errors}");
     let (_, errors) = run_to(false, &file, "SELECT MAX(m) FROM 'a.csv'");
-    for part in ["line 113: column 'm'", "'pending'", "as STRING", "SHOW CREATE TABLE 'a.csv'"] {
+    for part in ["the column 'm' is text", "'pending' in line 113", "TRY_CAST(`m` AS DOUBLE)"] {
         assert!(errors.contains(part), "{part} is not in:\n{errors}");
     }
 }
 
 #[test]
-fn expression_that_a_warning_gives_reads_the_column() {
+fn expression_that_a_refusal_gives_reads_the_column() {
     for (values, end, largest) in [
         ("9\n10.5\npending\nn/a", ", which", "10.5"),
         ("$99.90\n\"$1,250.50\"", ", which", "1250.5"),
@@ -71,9 +71,9 @@ fn expression_that_a_warning_gives_reads_the_column() {
     ] {
         let rows = Vec::from_iter(values.lines().map(|value| format!("1,{value}\n")));
         let file = format!("id,c\n{}", rows.concat());
-        let (_, warning) = run(&file, "SELECT MAX(c) FROM 'a.csv'");
-        let advice = warning.split_once("write ").and_then(|(_, rest)| rest.split_once(end));
-        let (expression, _) = advice.expect(&warning);
+        let (_, refusal) = run_to(false, &file, "SELECT MAX(c) FROM 'a.csv'");
+        let advice = refusal.split_once("write ").and_then(|(_, rest)| rest.split_once(end));
+        let (expression, _) = advice.expect(&refusal);
         let (rows, errors) = run(&file, &format!("SELECT MAX({expression}) AS m FROM 'a.csv'"));
         assert_eq!(rows, ["m", largest], "{expression}");
         assert!(!errors.contains("warning"), "{errors}");

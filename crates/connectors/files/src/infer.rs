@@ -1,6 +1,7 @@
-//! Finds the SQL table that reads the files of a path, from the beginnings of a few of them. It lists and
+//! Finds the SQL table that reads the files of a path, from their records. It lists and
 //! opens them as the source does, under the same guards. Everything here blocks its thread.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Component, Path};
@@ -11,7 +12,7 @@ use weir_connector_api::{OperatorError, job_files};
 use weir_connector_spec::{Column, SqlType};
 use weir_core::error::report;
 use weir_core::{Settings, Value};
-use weir_formats::csv::{self, CsvColumns, CsvSample, CsvSyntax};
+use weir_formats::csv::{self, CsvColumns, CsvExcerpts, CsvSample, CsvSyntax};
 use weir_formats::json::JsonColumns;
 use weir_formats::parquet::{ParquetColumns, columns_of};
 use weir_formats::text_columns::TextColumns;
@@ -26,9 +27,14 @@ use crate::settings::{SourceSettings, format_of_name};
 use crate::signature;
 
 /// Most files that are looked into. They are spread evenly over all, from the first to the last.
-const FILES_MAX: usize = 8;
-/// Bytes of text that are read of each: as many as the longest record has.
-const SAMPLE_BYTES: usize = 1 << 20;
+const FILES_MAX: usize = 256;
+/// Most of them that are checked for being part of a Delta or Iceberg table.
+const LAKE_FILES_MAX: usize = 8;
+/// Bytes of text that are read at a time: more than the longest record has.
+const BLOCK_BYTES: usize = (1 << 20) + 1;
+/// Bytes of text after which only the first block of each further file is read, so that a statement on a huge
+/// input begins within seconds.
+const TEXT_BYTES_MAX: usize = 1 << 30;
 
 /// The declaration of a table over files.
 #[derive(Clone, Debug)]
@@ -52,14 +58,10 @@ pub type DeltaSchema = fn(&str, &BTreeMap<String, Value>) -> Result<Schema, Oper
 struct Sample {
     settings: SourceSettings,
     files: Vec<FilePiece>,
-}
-
-/// What the beginnings of JSON files show.
-struct JsonTable {
-    columns: Vec<Column>,
-    text_columns: TextColumns,
-    /// Whether a file has more text than was read.
-    is_cut: bool,
+    /// How much more text is read.
+    bytes_left: Cell<usize>,
+    /// Whether a file, or the end of one, was left out.
+    is_partial: Cell<bool>,
 }
 
 /// The table of a file, a directory or a pattern. `config` is that of a job, which says how to reach buckets.
@@ -105,14 +107,11 @@ pub fn infer_table_with(
     let mut options = vec![("connector", "filesystem".to_owned()), ("path", path.to_owned())];
     options.push(("format", format.to_owned()));
     let mut text_columns = TextColumns::default();
-    let mut is_partial = false;
-    // A guessed type converts nothing, so a later value of another type is a bad record.
     let mut columns = match format {
         "parquet" => sample.of_parquet()?,
         "json" => {
             options.push(("weir.source.convert", "text".to_owned()));
-            let JsonTable { columns, text_columns: dates, is_cut } = sample.of_json()?;
-            is_partial = (is_cut || sample.files.len() == FILES_MAX) && !dates.guessed_types.is_empty();
+            let (columns, dates) = sample.of_json()?;
             text_columns = dates;
             columns
         }
@@ -124,9 +123,8 @@ pub fn infer_table_with(
             options.extend(delimiter.map(|mark| ("csv.field-delimiter", char::from(mark).to_string())));
             let columns = found.map(|found| found.columns()).unwrap_or_default();
             text_columns = TextColumns::of_csv(&columns, &samples);
-            is_partial = sample.may_be_partial(&samples);
             // Without this setting a worker of 0.3 takes `n/a` among numbers for a bad record.
-            if !text_columns.guessed_types.is_empty() || is_partial {
+            if !text_columns.guessed_types.is_empty() || sample.is_partial.get() {
                 options.push(("weir.source.usual_nulls", "true".to_owned()));
             }
             columns
@@ -144,6 +142,7 @@ pub fn infer_table_with(
         |name: &String| Column { name: name.clone(), sql_type: SqlType::String, is_nullable: true };
     columns.extend(partitioned_by.iter().map(of_directory));
     let options = options.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+    let is_partial = format != "parquet" && sample.is_partial.get();
     Ok(InferredTable { columns, partitioned_by, options, text_columns, is_partial })
 }
 
@@ -189,14 +188,20 @@ impl Sample {
             Some(pipe) => {
                 Err(no_columns(&pipe.path, "it is no regular file, and what is read of it would be gone"))
             }
-            None => Ok(Sample { settings, files }),
+            None => Ok(Sample {
+                settings,
+                files,
+                bytes_left: TEXT_BYTES_MAX.into(),
+                is_partial: (all > count).into(),
+            }),
         }
     }
 
     /// A table that some of the files are of, unless the path names a single one.
     fn lake_table(&self, path: &str) -> Option<(LakeFormat, &Path)> {
         let top = split_pattern(&weir_s3::address::canonical(path.to_owned())).0;
-        let files = self.files.iter().filter(|file| format_by_name(file) == Some("parquet"));
+        let spread = self.files.iter().step_by(self.files.len().div_ceil(LAKE_FILES_MAX).max(1));
+        let files = spread.filter(|file| format_by_name(file) == Some("parquet"));
         let mut files = files.map(|file| Path::new(&file.path)).filter(|file| *file != top);
         files.find_map(|file| table_of(file, &top, &self.settings.storage))
     }
@@ -207,7 +212,11 @@ impl Sample {
             Some(format @ ("json" | "csv" | "parquet")) => Ok(format),
             Some(_) => Err(no_columns(&file.path, "it is neither JSON, CSV nor Parquet")),
             None => {
-                let front = self.front(file)?;
+                let mut front = Vec::new();
+                self.read_blocks(file, |block, _| {
+                    front = block.to_vec();
+                    Ok(None)
+                })?;
                 let text = front.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&front).trim_ascii_start();
                 Ok(match text {
                     [b'P', b'A', b'R', b'1', ..] => "parquet",
@@ -218,66 +227,82 @@ impl Sample {
         }
     }
 
-    /// The first bytes of a file, decompressed and in UTF-8.
-    fn front(&self, file: &FilePiece) -> Result<Vec<u8>, String> {
-        let (input, compression) =
-            (self.settings.storage.input(file), self.settings.compression_of(file.path.as_ref()));
-        let mut front = Vec::new();
-        let opened = input.open(Reading::InOrder).and_then(|opened| compression.reader(opened));
-        let text = opened.and_then(|bytes| as_utf8(bytes, UTF_8));
-        let read = text.and_then(|(text, _)| text.take(SAMPLE_BYTES as u64).read_to_end(&mut front));
+    /// Gives `take` the text of a file block by block, decompressed and in UTF-8, and says whether a block is
+    /// the last. `take` returns how many bytes it has used, or `None` if it needs no more.
+    fn read_blocks(
+        &self,
+        file: &FilePiece,
+        mut take: impl FnMut(&mut [u8], bool) -> Result<Option<usize>, String>,
+    ) -> Result<(), String> {
+        let input = self.settings.storage.input(file);
+        let compression = self.settings.compression_of(file.path.as_ref());
         let failed =
             |error| OperatorError::user("file-read", format!("cannot read '{}'", file.path)).because(error);
-        input.checked(read.map_err(failed)).map_err(in_words)?;
-        Ok(front)
-    }
-
-    /// The first text of a file, and whether more may follow.
-    fn text(&self, file: &FilePiece) -> Result<(Vec<u8>, bool), String> {
-        let front = self.front(file)?;
-        if let Some((what, cure)) = signature::of_no_text(&front) {
-            return Err(format!("'{}' is {what}, not text in UTF-8: {cure}", file.path));
+        let opened = input.open(Reading::InOrder).and_then(|opened| compression.reader(opened));
+        let text = opened.and_then(|bytes| as_utf8(bytes, UTF_8)).map_err(failed);
+        let mut text = match text {
+            Ok((text, _)) => text,
+            Err(error) => return input.checked(Err(error)).map_err(in_words),
+        };
+        let mut block = Vec::new();
+        loop {
+            let read = (&mut text).take(BLOCK_BYTES as u64).read_to_end(&mut block);
+            let len = input.checked(read.map_err(failed)).map_err(in_words)?;
+            let is_last = len < BLOCK_BYTES;
+            match take(&mut block, is_last)? {
+                Some(used) if !is_last => _ = block.drain(..used),
+                _ => return Ok(()),
+            }
         }
-        Ok((front.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&front).to_vec(), front.len() == SAMPLE_BYTES))
     }
 
-    fn of_json(&self) -> Result<JsonTable, String> {
-        let (mut found, mut samples, mut is_cut) = (JsonColumns::default(), Vec::new(), false);
+    /// As [`Sample::read_blocks`] for a file of records: without a byte order mark, and within the limit on
+    /// all text. An error of `take` says why the file shows no columns.
+    fn read_records(
+        &self,
+        file: &FilePiece,
+        mut take: impl FnMut(&mut [u8], bool) -> Result<usize, String>,
+    ) -> Result<(), String> {
+        let mut is_first = true;
+        self.read_blocks(file, |block, is_last| {
+            let mut start = 0;
+            if std::mem::take(&mut is_first) {
+                if let Some((what, cure)) = signature::of_no_text(block) {
+                    return Err(format!("'{}' is {what}, not text in UTF-8: {cure}", file.path));
+                }
+                start = if block.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+            }
+            let used = take(&mut block[start..], is_last).map_err(|why| no_columns(&file.path, &why))?;
+            self.bytes_left.set(self.bytes_left.get().saturating_sub(used));
+            let is_cut = !is_last && self.bytes_left.get() == 0;
+            self.is_partial.set(self.is_partial.get() || is_cut);
+            Ok((!is_cut).then_some(start + used))
+        })
+    }
+
+    fn of_json(&self) -> Result<(Vec<Column>, TextColumns), String> {
+        let mut found = JsonColumns::default();
         for file in &self.files {
-            let (text, has_more) = self.text(file)?;
-            samples.push(found.add_file(&file.path, &text));
-            is_cut |= has_more;
+            found.begin_file(&file.path);
+            self.read_records(file, |block, is_last| found.add_block(block, is_last))?;
         }
-        let columns = found.finish().map_err(|reason| no_columns(&self.settings.paths.concat(), &reason))?;
-        Ok(JsonTable { text_columns: TextColumns::of_json(&columns, &samples), columns, is_cut })
+        found.finish().map_err(|reason| no_columns(&self.settings.paths.concat(), &reason))
     }
 
-    /// The columns of all files, or `None` if all are blank; and what each of them begins with.
     fn of_csv(&self) -> Result<(Option<CsvColumns>, Vec<CsvSample>), String> {
-        let mut all: Option<CsvColumns> = None;
-        let mut samples = Vec::new();
+        let mut excerpts = CsvExcerpts::default();
         for file in &self.files {
-            let (mut text, is_cut) = self.text(file)?;
-            if csv::has_return_line_ends(&text, CsvSyntax::default(), true) {
-                replace_returns(&mut text);
-            }
-            if is_cut {
-                text.truncate(memchr::memrchr(b'\n', &text).map_or(0, |at| at + 1));
-            }
-            if text.trim_ascii().is_empty() {
-                continue;
-            }
-            let refused = |reason: String| no_columns(&file.path, &reason);
-            let columns = CsvColumns::of(&text).map_err(refused)?;
-            all.get_or_insert_with(|| columns.clone()).merge(&columns).map_err(refused)?;
-            samples.push(CsvSample { path: file.path.clone(), front: text, columns });
+            let mut has_returns = None;
+            self.read_records(file, |block, is_last| {
+                let find = || csv::has_return_line_ends(block, CsvSyntax::default(), true);
+                if *has_returns.get_or_insert_with(find) {
+                    replace_returns(block);
+                }
+                excerpts.add_block(block, is_last)
+            })?;
+            excerpts.end_file(&file.path).map_err(|reason| no_columns(&file.path, &reason))?;
         }
-        Ok((all, samples))
-    }
-
-    /// Whether there may be more files, or more text. A text that was cut has lost only its last line.
-    fn may_be_partial(&self, samples: &[CsvSample]) -> bool {
-        self.files.len() == FILES_MAX || samples.iter().any(|of| of.front.len() > SAMPLE_BYTES / 2)
+        Ok(excerpts.finish())
     }
 
     fn of_parquet(&self) -> Result<Vec<Column>, String> {
@@ -502,6 +527,34 @@ mod tests {
             "the column 'c' is text, because '14/3/2026' in line 2 of '1.csv' has day and month in \
              another order than '3/14/2026' in line 3 of '0.csv': write all its dates in one order"
         );
+    }
+
+    #[test]
+    fn late_values_and_fields_get_types_that_hold_them() {
+        let filler = "x".repeat(900);
+        let rows = format!("1,2,,7,{filler}\n").repeat(1_200);
+        let csv = format!("a,b,c,d,s\n{rows}0.5,007,3,7,x");
+        assert_eq!(each("a.csv", &[&csv]), "a DOUBLE, b STRING, c BIGINT, d BIGINT, s STRING\n");
+        let lines = format!("{{\"a\":1,\"s\":\"{filler}\"}}\n").repeat(1_200);
+        let json = format!("{lines}{{\"a\":0.5,\"late\":true}}");
+        assert_eq!(each("a.json", &[&json]), "a DOUBLE, s STRING, late BOOLEAN\n");
+    }
+
+    #[test]
+    fn late_cell_is_named_by_its_line_and_settles_the_order_of_dates() {
+        let late = |usual, last| second_look(&[&[vec![usual; 1_100], vec![last]].concat()]);
+        let stray = late("7", "#DIV/0!");
+        assert!(stray.contains("'#DIV/0!' in line 1102 of '0.csv' is no number"), "{stray}");
+        assert_eq!(late("1/2/2026", "13/2/2026"), "DATE d/M/yyyy");
+    }
+
+    #[test]
+    fn text_among_the_numbers_of_json_is_named() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("a.jsonl");
+        std::fs::write(&file, "{\"c\":9}\n{\"c\":1200}\n{\"c\":\"soon\"}\n").expect("writes");
+        let table = infer_table(&file.display().to_string(), &BTreeMap::new()).expect("it has columns");
+        assert!(described(table).contains("'soon' in line 3"));
     }
 
     #[test]

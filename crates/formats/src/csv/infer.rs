@@ -1,4 +1,4 @@
-//! Finds the header, the delimiter and the types of CSV files from their beginnings (pure). What it finds is
+//! Finds the header, the delimiter and the types of CSV files from their excerpts (pure). What it finds is
 //! tried with the decoder of jobs, so that a job reads all values of the sample.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,9 @@ pub struct CsvColumns {
     pub delimiter: Option<u8>,
     fields: Vec<(String, TypeEvidence)>,
     /// That of the first file.
-    syntax: CsvSyntax,
+    pub(super) syntax: CsvSyntax,
+    /// The names of all fields of its records, also of those that are no columns.
+    pub(super) field_names: Vec<String>,
     /// The values of the first file, by the names of their columns.
     cells: BTreeMap<String, Vec<Cell>>,
 }
@@ -63,13 +65,14 @@ impl CsvColumns {
         let mut found = if is_data {
             let names: Vec<String> = (1..=width).map(|number| format!("column{number}")).collect();
             let cells = cells(front, syntax, &names, &rows[at..]);
-            let fields = names.into_iter().zip(of_all).collect();
-            CsvColumns { delimiter: Some(syntax.delimiter), fields, syntax, cells }
+            let fields = names.iter().cloned().zip(of_all).collect();
+            CsvColumns { delimiter: Some(syntax.delimiter), fields, syntax, field_names: names, cells }
         } else {
             CsvColumns {
                 delimiter: None,
                 fields: named(first, of_body)?,
                 syntax,
+                field_names: first.clone(),
                 cells: cells(front, syntax, first, body),
             }
         };
@@ -94,6 +97,18 @@ impl CsvColumns {
     /// The columns, in their order.
     pub fn columns(&self) -> Vec<Column> {
         self.fields.iter().map(|(name, of)| column(name.clone(), of.sql_type())).collect()
+    }
+
+    /// The number of the first line with a row, if there is one.
+    pub(super) fn first_row_line(&self) -> Option<usize> {
+        self.cells.values().find_map(|cells| cells.first()).map(|cell| cell.line)
+    }
+
+    /// Gives the cells of an excerpt their lines in its file. `numbers` has one for each line of the excerpt.
+    pub(super) fn set_line_numbers(&mut self, numbers: &[usize]) {
+        for cell in self.cells.values_mut().flatten() {
+            cell.line = numbers.get(cell.line - 1).copied().unwrap_or(cell.line);
+        }
     }
 
     pub(super) fn cells(&self, name: &str) -> &[Cell] {
@@ -177,7 +192,7 @@ fn names_years(row: &[String], body: &[(&[u8], Vec<String>)]) -> bool {
     is_series && 2 * below.count() < body.len() * places.len()
 }
 
-fn options(syntax: CsvSyntax) -> CsvOptions {
+pub(super) fn options(syntax: CsvSyntax) -> CsvOptions {
     let (conversion, line_bytes_max) = (Conversion::None, usize::MAX);
     CsvOptions { syntax, null: None, conversion, quoted_newlines: true, line_bytes_max }
 }
@@ -258,6 +273,10 @@ fn evidence(rows: &[(&[u8], Vec<String>)], width: usize) -> Vec<TypeEvidence> {
 fn may_be(value: &str, of: &SqlType, notation: &ColumnNotation) -> bool {
     let digits = value.strip_prefix('-').unwrap_or(value).as_bytes();
     let is_whole = digits.iter().all(u8::is_ascii_digit);
+    // Most values of most files, which need no further look.
+    if is_whole && digits.len() <= f64::DIGITS as usize && matches!(digits, [b'0'] | [b'1'..=b'9', ..]) {
+        return matches!(of, SqlType::BigInt | SqlType::Double);
+    }
     // Postal codes, telephone numbers, long ids, and hexadecimal ones like 12E345.
     let is_code = matches!(digits, [b'0', b'0'..=b'9', ..])
         || value.strip_prefix('+').is_some_and(|rest| rest.len() > 6 && !rest.contains(['.', ',']))

@@ -5,6 +5,7 @@
 mod decode;
 mod dialect;
 mod encode;
+mod excerpt;
 mod infer;
 mod record;
 mod text_columns;
@@ -14,6 +15,7 @@ use weir_core::Settings;
 pub use decode::{CsvOptions, Decoder};
 pub use dialect::{Dialect, Guesses, begins_with_names, ends_with_totals, has_return_line_ends};
 pub use encode::{CsvHeader, CsvMarks, Encoder};
+pub use excerpt::CsvExcerpts;
 pub use infer::CsvColumns;
 pub use record::{CsvSyntax, blank_lines};
 pub use text_columns::CsvSample;

@@ -12,12 +12,12 @@ use crate::text_columns::{Cell, Placed, TextColumns, is_mostly, quoted, shown, t
 /// What people write beside a number.
 const UNITS: [char; 5] = ['$', '€', '£', '¥', '%'];
 
-/// The beginning of one file.
+/// The excerpt of one file.
 #[derive(Debug)]
 pub struct CsvSample {
     /// The path that messages name.
     pub path: String,
-    /// Its first whole lines.
+    /// Its first records, and the later ones that can change a type.
     pub front: Vec<u8>,
     /// What [`CsvColumns::of`] has found in them.
     pub columns: CsvColumns,

@@ -14,7 +14,7 @@ mod without_nulls;
 pub use changes::{ChangeDecoder, ChangeOptions, Envelope, EnvelopeField, write_event};
 pub use decode::Decoder;
 pub use encode::Encoder;
-pub use infer::{JsonColumns, JsonSample};
+pub use infer::JsonColumns;
 pub(crate) use without_nulls::write_event as write_event_without_nulls;
 
 #[cfg(test)]

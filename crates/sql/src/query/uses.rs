@@ -261,7 +261,10 @@ impl ColumnUses {
                 self.compared.extend(names.iter().map(|name| [name.clone(), other.clone()]));
             }
             if !matches!(operator, Eq | NotEq) {
-                self.ordered.extend(names);
+                // Beside a number or a date, a text is converted, and its letters do not count.
+                let may_be_text =
+                    |of: &Expr| is_quoted_text(of) || is_computed_text(of) || name_of(of).is_some();
+                self.ordered.extend(names.into_iter().filter(|_| others.iter().copied().any(may_be_text)));
             } else if others.iter().copied().any(is_computed_text) {
                 self.spelled.extend(names);
             } else if others.iter().copied().any(is_quoted_text) {

@@ -99,8 +99,8 @@ impl Reading {
             for (name, sql_type) in file.guessed_types.iter().filter(|(name, _)| texts.contains(*name)) {
                 if ordered.contains(name) {
                     let note = format!(
-                        "the column '{name}' of '{}' is sorted by its letters, because this statement \
-                         also uses it as text: without that use it is a {sql_type}, and n/a is NULL",
+                        "the column '{name}' of '{}' is text, because this statement also uses it as text: \
+                         without that use it is a {sql_type}, and n/a is NULL",
                         path.name.text
                     );
                     notes.insert(name, note);
@@ -174,7 +174,8 @@ fn column_names(catalog: &SqlCatalog, key: &str) -> Vec<String> {
 }
 
 impl Preparation<'_> {
-    /// Types the columns of a statement's files, carries it out, and tells of those that are text.
+    /// Types the columns of a statement's files, carries it out, and tells of those that are text. It refuses
+    /// to order those, because `9` would come after `10`.
     pub(super) fn take_with_files(&mut self, statement: Statement, written: &str) -> Checked<()> {
         let has_findings =
             |file: &FileTable| file.is_partial || !file.guessed_types.is_empty() || !file.doubts.is_empty();
@@ -186,6 +187,15 @@ impl Preparation<'_> {
         let position = statement.queries().first().map(|query| beginning(query)).unwrap_or_default();
         let notes = reading.notes(&texts, matches!(statement, Statement::CreateTable(..)));
         let problem = |note: &String| SqlProblem::new(position, note.as_str());
+        let ordered = reading.uses.ordered();
+        let unordered =
+            notes.iter().filter(|(name, _)| ordered.contains(**name) && reading.read.contains(**name));
+        let refusals = Vec::from_iter(unordered.map(|(name, note)| {
+            problem(&format!("{note}. To order it by its letters, write CAST(`{name}` AS STRING)"))
+        }));
+        if !refusals.is_empty() {
+            return Err(refusals);
+        }
         let first_step = self.steps.len();
         if let Err(mut problems) = self.take_noted(statement, written) {
             let named = notes.iter().filter(|(name, _)| reading.uses.words.contains(name.as_str()));

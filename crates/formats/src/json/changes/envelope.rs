@@ -11,7 +11,7 @@ use crate::json::scan::{
 
 /// Calls `each` with the name of every field of the object at `at`, and where its value begins. It returns
 /// the offset after the value, as this function returns the one after the object.
-pub(super) fn each_field(
+pub(in crate::json) fn each_field(
     line: &[u8],
     mut at: usize,
     mut each: impl FnMut(&[u8], usize) -> ScanResult<usize>,
@@ -60,7 +60,7 @@ pub(super) fn not_null(line: &[u8], at: usize) -> Option<usize> {
 }
 
 /// Where the items of the array at `at` begin. Its grammar was checked.
-pub(super) fn items(line: &[u8], at: usize) -> ScanResult<Vec<usize>> {
+pub(in crate::json) fn items(line: &[u8], at: usize) -> ScanResult<Vec<usize>> {
     if byte(line, at) != b'[' {
         return fault("expected an array", at);
     }
@@ -74,7 +74,7 @@ pub(super) fn items(line: &[u8], at: usize) -> ScanResult<Vec<usize>> {
 }
 
 /// The content of the text at `at`, and the offset after it.
-pub(super) fn text(line: &[u8], at: usize) -> ScanResult<(Cow<'_, [u8]>, usize)> {
+pub(in crate::json) fn text(line: &[u8], at: usize) -> ScanResult<(Cow<'_, [u8]>, usize)> {
     if byte(line, at) != b'"' {
         return fault("expected a text", at);
     }

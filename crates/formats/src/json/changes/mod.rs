@@ -11,7 +11,7 @@
 
 mod connect;
 mod decode;
-mod envelope;
+pub(super) mod envelope;
 mod metadata;
 mod values;
 

@@ -144,13 +144,17 @@ fn column_is_followed_by_its_position_and_no_other_gets_a_type() {
 
 #[test]
 fn statement_is_told_of_the_text_that_it_does_not_parse() {
+    assert!(typed_and_warnings("SELECT * FROM 'f'").1.contains("'fee' has a stray cell"));
     for (query, expected) in [
-        ("SELECT * FROM 'f'", "'fee' has a stray cell"),
         ("SELECT MAX(fee) FROM 'f' WHERE TRY_CAST(fee AS DOUBLE) > 0", "'fee' has a stray cell"),
-        ("SELECT MAX(amount) FROM 'f' WHERE amount <> 'n/a'", "'amount' of 'f' is sorted by its letters"),
+        ("SELECT note FROM 'f' WHERE fee > '10'", "CAST(`fee` AS STRING)"),
+        ("SELECT MAX(amount) FROM 'f' WHERE amount <> 'n/a'", "'amount' of 'f' is text, because"),
     ] {
-        assert!(typed_and_warnings(query).1.contains(expected), "{query}");
+        let problems = prepare(&mut session(), query).expect_err("it would order letters");
+        assert!(problems.iter().any(|problem| problem.reason.contains(expected)), "{problems:?}");
     }
+    typed_and_warnings("SELECT MAX(CAST(fee AS STRING)) FROM 'f'");
+    typed_and_warnings("SELECT note FROM 'f' WHERE amount <> 'n/a' AND amount > 10");
     for query in [
         "SELECT MAX(amount) FROM 'f'",
         "SELECT MAX(TRY_CAST(fee AS DOUBLE)) FROM 'f'",
