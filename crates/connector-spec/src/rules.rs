@@ -121,6 +121,12 @@ pub trait TableRules: Sync {
         Accepts::NewRows("")
     }
 
+    /// Whether its sink leaves alone the columns that it does not get. An `INSERT` of some columns then gives
+    /// it only those, instead of nulls for the others.
+    fn keeps_unwritten_columns(&self) -> bool {
+        false
+    }
+
     /// Completes the sink. `is_bounded` says whether its input ends.
     fn sink(&self, _draft: &mut Draft<'_>, _is_bounded: bool) -> Result<()> {
         Ok(())

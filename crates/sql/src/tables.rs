@@ -8,8 +8,8 @@ mod source;
 use std::collections::BTreeMap;
 
 pub use sink::{
-    SINK_RESULTS, SinkRows, check_overwrite, key_of_newest_rows, result_version, sink, sink_of_partition,
-    written_columns,
+    SINK_RESULTS, SinkRows, check_overwrite, drop_unnamed_columns, key_of_newest_rows, result_version, sink,
+    sink_of_partition, written_columns,
 };
 pub use source::{CLOCK, LookupTable, NEEDED_PARTITIONS, RANDOM, lookup, skips_rows, source};
 pub use weir_connector_spec::OwnTable;

@@ -55,6 +55,10 @@ impl TableRules for JdbcTables {
         }
     }
 
+    fn keeps_unwritten_columns(&self) -> bool {
+        true
+    }
+
     fn sink(&self, draft: &mut Draft<'_>, _is_bounded: bool) -> Result<()> {
         set_zone_of_url(draft);
         let table = draft.table;

@@ -161,7 +161,7 @@ impl Preparation<'_> {
             all(inserts.iter().map(alone)).err().unwrap_or(problems)
         })?;
         let settings = &self.session.settings;
-        // Inserts into one table share its sink, unless their hints differ.
+        // Inserts into one table share its sink, unless their hints or the written columns differ.
         let mut sinks: Vec<(&Table, Vec<SinkRows>)> = Vec::new();
         let values = |table: &Table| -> BTreeMap<String, String> {
             table.options.iter().map(|(key, (value, _))| (key.clone(), value.clone())).collect()
@@ -178,10 +178,12 @@ impl Preparation<'_> {
                     .map_err(|problem| vec![problem])?;
                 continue;
             }
-            match sinks
-                .iter_mut()
-                .find(|(known, _)| known.name == table.name && values(known) == values(table))
-            {
+            let is_same = |known: &Table| {
+                known.name == table.name
+                    && values(known) == values(table)
+                    && tables::written_columns(known) == tables::written_columns(table)
+            };
+            match sinks.iter_mut().find(|(known, _)| is_same(known)) {
                 Some((_, others)) => others.push(rows),
                 None => sinks.push((table, vec![rows])),
             }
@@ -227,7 +229,12 @@ impl Preparation<'_> {
             let is_left_out = |column: &&Column| insert.columns.iter().all(|name| name.text != column.name);
             let named = insert.columns.iter().map(|name| find(&columns, name, "writable column").cloned());
             let named = named.collect::<Result<Vec<_>>>()?;
-            if let Some(column) = columns.iter().filter(is_left_out).find(|column| !column.is_nullable) {
+            tables::drop_unnamed_columns(&mut table, |name| {
+                fixed.contains_key(name) || named.iter().any(|column| column.name == name)
+            });
+            let written = tables::written_columns(&table);
+            let mut nulls = written.iter().filter(|of| is_left_out(of) && !fixed.contains_key(&of.name));
+            if let Some(column) = nulls.find(|column| !column.is_nullable) {
                 let reason = format!("the column '{}' is NOT NULL, so it cannot be left out", column.name);
                 return Err(SqlProblem::new(insert.table.position, reason));
             }

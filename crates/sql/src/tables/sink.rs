@@ -102,6 +102,13 @@ pub fn written_columns(table: &Table) -> Vec<Column> {
         .collect()
 }
 
+/// Takes from a table the columns that an insert does not name, if its sink can leave those as they are.
+pub fn drop_unnamed_columns(table: &mut Table, is_named: impl Fn(&str) -> bool) {
+    if declared(table).rules().keeps_unwritten_columns() {
+        table.columns.retain(|of| is_named(&of.column.name) || table.primary_key.contains(&of.column.name));
+    }
+}
+
 /// Adds the operators that write rows into a table.
 pub fn sink(table: &Table, rows: SinkRows, settings: &SessionSettings, job: &mut JobBuilder) -> Result<()> {
     sink_of_partition(table, rows, BTreeMap::new(), settings, job)

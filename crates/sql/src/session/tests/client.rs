@@ -115,6 +115,24 @@ const JDBC: &str =
     "'connector' = 'jdbc', 'url' = 'jdbc:postgresql://db/x', 'table-name' = 't', 'username' = 'u'";
 
 #[test]
+fn insert_of_some_columns_gives_a_database_only_those() {
+    let table = format!(
+        "CREATE TABLE people (id INT, email STRING NOT NULL, score INT, PRIMARY KEY (id) NOT ENFORCED)
+         WITH ({JDBC});"
+    );
+    let scores = "INSERT INTO people (score, id) VALUES (5, 1);";
+    let planned = format!("{:?}", job(&format!("{table} {scores}")).operators);
+    assert!(planned.contains("score") && !planned.contains("email"), "{planned}");
+
+    let emails = "INSERT INTO people (id, email) VALUES (1, 'a');";
+    let set = job(&format!("{table} EXECUTE STATEMENT SET BEGIN {scores} {scores} {emails} END"));
+    assert_eq!(set.operators.iter().filter(|operator| operator.kind == "jdbc_sink").count(), 2);
+
+    let refusal = run(&format!("{table} INSERT INTO people (score) VALUES (5)")).err();
+    assert_eq!(refusal.as_deref(), Some("the column 'id' is NOT NULL, so it cannot be left out"));
+}
+
+#[test]
 fn like_takes_the_check_of_booleans_along_without_the_options() {
     for (strict, is_taken) in [("true", true), ("false", false)] {
         let script = format!(
