@@ -26,6 +26,7 @@ operators:
     column: event_time
     time: from_epoch_millis(event_time_ms)
     max_out_of_orderness: 10 s
+    per_row: true       # replays the file as a stream; otherwise no report is late
   - uid: per_minute
     kind: window
     input: times

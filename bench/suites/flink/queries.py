@@ -110,6 +110,9 @@ class Query:
             if self.reads_kafka:
                 source = kafka(topics.client, topics.inputs[table]) | (FLINK_CONSUMER if is_flink else {})
                 source |= {"scan.startup.mode": "earliest-offset", "scan.bounded.mode": "latest-offset"}
+                if not is_flink and "WATERMARK" in columns:
+                    # The topic stands for a stream. Weir would hold the windows until its end.
+                    source |= {"scan.watermark.emit.strategy": "on-event"}
             lines.append(create(table, columns, source))
         sink, columns = {"connector": "blackhole"}, self.result
         if output:

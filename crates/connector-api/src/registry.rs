@@ -132,6 +132,11 @@ impl Registry {
         self.describe_source(kind, settings).is_some_and(|source| source.is_bounded)
     }
 
+    /// Whether the operator is a source that ends by itself, and is not replayed as a stream.
+    pub fn is_source_finite(&self, kind: &str, settings: &SettingsMap) -> bool {
+        self.describe_source(kind, settings).is_some_and(|source| source.is_bounded && !source.is_replay)
+    }
+
     /// The properties of a sink; `None` for another kind of operator, or for wrong settings.
     pub fn describe_sink(
         &self,

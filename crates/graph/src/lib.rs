@@ -18,6 +18,7 @@ pub mod feature_level;
 pub mod geofence;
 pub mod join;
 pub mod join_schema;
+pub mod late_rows;
 pub mod limits;
 pub mod lookup;
 pub mod notation;

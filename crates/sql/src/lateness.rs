@@ -1,5 +1,5 @@
-//! Makes the late rows of one file depend on nothing but its order, at any parallelism (pure). The session
-//! calls it for each job. It must not know queries, only the operators that they have become.
+//! Makes the ties of one file, and the late rows of its replay, depend on nothing but its order, at any
+//! parallelism (pure). It must not know queries, only the operators that they have become.
 //!
 //! A row is late by the watermark that an operator has when the row arrives. That is the watermark of the
 //! row before it only if the file is one split, and if no other channel holds the watermark back.
@@ -33,14 +33,15 @@ pub fn follow_order_of_files(operators: &mut [SubmittedOperator], connectors: &C
     }
 }
 
-/// The operators before one, if they only pass on the rows of one file with a watermark after each, and the
-/// table does not say how many subtasks read it.
+/// The operators before one, if they only pass on the rows of one file with a watermark, and the table
+/// asks neither for a number of subtasks nor for periodic watermarks.
 fn way_from_file(
     operators: &[SubmittedOperator],
     mut at: usize,
     connectors: &Connectors,
 ) -> Option<Vec<usize>> {
-    let (mut way, mut is_per_row) = (Vec::new(), false);
+    let mut way = Vec::new();
+    let mut keeps_order = false;
     loop {
         let input = match operators[at].inputs.as_slice() {
             [input] => input,
@@ -51,14 +52,16 @@ fn way_from_file(
         at = operators.iter().position(|operator| operator.uid == *input)?;
         way.push(at);
         let SubmittedOperator { kind, settings, parallelism, .. } = &operators[at];
-        is_per_row |= settings.get("per_row") == Some(&Value::Bool(true));
+        keeps_order |= kind == "watermark"
+            && settings.get("per_row") != Some(&Value::Bool(false))
+            && settings.get("max_out_of_orderness").and_then(Value::as_text) != Some("unbounded");
         if kind == "processing_time" && settings.get("event_time") != Some(&Value::Bool(false)) {
             // From here on the wall clock makes the watermarks, and the order of the file decides nothing.
             return None;
         }
         if !Properties::of(kind, settings).keeps_order {
             let is_one_file = connectors.rules_of_kind(kind).as_one_split(settings).is_some();
-            return (is_one_file && is_per_row && parallelism.is_none()).then_some(way);
+            return (is_one_file && keeps_order && parallelism.is_none()).then_some(way);
         }
     }
 }

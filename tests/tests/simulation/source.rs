@@ -92,7 +92,7 @@ impl Source for TopicSource {
     fn describe(&self) -> SourceProperties {
         // Only an endless job can be rewound. It ends all the same, so that it can be judged.
         let has_builds = world(|world| world.upgrades.as_ref().is_some_and(|upgrades| upgrades.has_builds));
-        SourceProperties::new(schema(), !has_builds)
+        SourceProperties { is_replay: true, ..SourceProperties::new(schema(), !has_builds) }
     }
 
     async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {

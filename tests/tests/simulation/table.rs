@@ -120,7 +120,7 @@ impl SourceFactory for Table {
 #[async_trait]
 impl Source for Table {
     fn describe(&self) -> SourceProperties {
-        SourceProperties::new(schema(), true)
+        SourceProperties { is_replay: true, ..SourceProperties::new(schema(), true) }
     }
 
     async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {

@@ -95,7 +95,8 @@ impl Workspace {
                truck_id AS vehicle_id, speed_kmh AS speed_kt - 420,
                measured_at AS TO_TIMESTAMP_LTZ(event_time_ms, 3),
                WATERMARK FOR measured_at AS measured_at - INTERVAL '{delay_min}' MINUTE
-             ) WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'json');"
+             ) WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'json',
+               'scan.watermark.emit.strategy' = 'on-event');"
         );
         let init = self.write("reports.sql", &table);
         let output = self.path(name);
@@ -119,6 +120,7 @@ impl Workspace {
 fn delayed_uploads_give_the_same_windows() {
     let workspace = Workspace::new();
     let input = workspace.delayed();
+    let replay = ("rate", "1000000000");
     for job in ["tumble_1m_by_vehicle", "session_10m_by_vehicle"] {
         let text = std::fs::read_to_string(root().join(format!("examples/positions/{job}.yaml")));
         let text = text.expect("the job is there").replace("input: rows", "input: corrected")
@@ -127,7 +129,7 @@ fn delayed_uploads_give_the_same_windows() {
         let output = workspace.path(&format!("{job}.csv"));
         let run = command(&["local", "run", &workspace.write("job.yaml", &text), "-p", "2"]);
         let path = output.to_str().expect("a text path");
-        succeed(defining(run, &[("input", &input), ("output", path), ("lateness", "10 s")]));
+        succeed(defining(run, &[("input", &input), ("output", path), ("lateness", "10 s"), replay]));
         assert_same(&sorted_lines(&output), &expected(job), job);
     }
 }
@@ -146,9 +148,9 @@ fn delayed_uploads_give_the_same_mileage_trips_and_stops() {
     }
 }
 
-/// The table is that of the example's README, with the delay that it advises for such a file.
+/// The table is that of the example's README.
 #[test]
-fn reports_sorted_by_truck_all_count_with_the_advised_delay() {
+fn reports_sorted_by_truck_all_count() {
     const REPORTS: &str = "t1,52.00,13,60,2024-01-01T08:00:00Z
 t1,52.01,13,60,2024-01-01T08:01:00Z
 t1,52.01,13,0,2024-01-30T08:00:00Z
@@ -164,7 +166,6 @@ t2,48.02,11,60,2024-01-01T08:02:00Z
     };
     let workspace = Workspace::new();
     let table = between("cat > my-reports.sql <<'EOF'\n", "\nEOF")
-        .replace("INTERVAL '30' SECOND", &between("the file covers, such as `", "`"))
         .replace("reports.csv", &workspace.write("reports.csv", REPORTS));
     let init = workspace.write("my-reports.sql", &table);
     let output = workspace.path("results");

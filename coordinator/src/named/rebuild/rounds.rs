@@ -5,6 +5,7 @@ use std::sync::Arc;
 use weir_core::{EventTime, JobId, Value};
 use weir_graph::bad_records::{SHARE_OF_REPLAYS, needs_every_record};
 use weir_graph::config::{BUDGET_KEYS, BUDGET_SHARE};
+use weir_graph::late_rows::waits_for_end;
 use weir_graph::plan::PlannedRole;
 use weir_graph::rebuild::{CEILING, NO_CEILING, PAUSED};
 use weir_graph::{JobPlan, PlannedOperator};
@@ -91,7 +92,9 @@ pub(super) async fn next_round(
         operator.into_iter().for_each(|operator| operator.settings = Some(convert::map_to_struct(&settings)));
     }
     for watermark in graph.operators.iter_mut().filter(|operator| scope::strategy_of(operator).is_some()) {
-        let ceiling = design.ceiling(watermark, registry);
+        let is_finite = |of: &PlannedOperator| registry.is_source_finite(&of.kind, &of.settings);
+        let waits = waits_for_end(revision, &watermark.uid.as_str().into(), is_finite);
+        let ceiling = design.ceiling(watermark, registry).or(waits.then_some(EventTime::MIN));
         add_setting(
             watermark,
             CEILING,

@@ -48,6 +48,9 @@ pub struct SourceProperties {
     pub schema: SchemaRef,
     /// Whether it ends by itself.
     pub is_bounded: bool,
+    /// Whether it plays a stream although it ends, as a generator or a paced file does. Its watermark then
+    /// moves with its rows, which can be late. That of any other bounded source waits for the end.
+    pub is_replay: bool,
     /// Whether it can skip columns that nobody reads, without missing an error in them.
     pub can_project: bool,
     /// Most subtasks that can read, if limited.
@@ -77,6 +80,7 @@ impl SourceProperties {
         SourceProperties {
             schema,
             is_bounded,
+            is_replay: false,
             can_project: false,
             parallelism_max: None,
             discovery_interval: None,

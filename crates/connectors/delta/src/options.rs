@@ -136,7 +136,7 @@ impl TableRules for DeltaTables {
     fn scan(&self, table: &SqlTable<'_>) -> Scan {
         let mode = ["weir.source.mode", "weir.mode", "mode"].iter().find_map(|key| table.option(key));
         let follows = mode.is_some_and(|mode| mode.eq_ignore_ascii_case("streaming"));
-        Scan { is_bounded: !follows, has_changes: false, has_watermark_per_row: true }
+        Scan { is_bounded: !follows, has_changes: false, has_watermark_per_row: follows }
     }
 
     fn accepts(&self, table: &SqlTable<'_>) -> Accepts {

@@ -81,6 +81,7 @@ impl Source for SourceSettings {
             takes_store_keys: self.paths.iter().any(|path| weir_s3::address::is_bucket(path)),
             ignores_parse_errors: self.format.ignores_parse_errors(),
             confirms_caught_up: true,
+            is_replay: self.pace.rate.is_some() || self.pace.event_time.is_some(),
             ..SourceProperties::new(self.output(), self.watch.is_none())
         }
     }

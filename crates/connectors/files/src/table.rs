@@ -37,12 +37,18 @@ impl TableRules for FileTables {
     }
 
     fn scan(&self, table: &SqlTable<'_>) -> Scan {
+        let is_bounded =
+            table.option("source.monitor-interval").is_none() && !table.has_source_setting("watch");
+        let is_paced = |prefix: &str| {
+            let rate = table.option(&format!("{prefix}rate"));
+            rate.is_some_and(|rate| rate.parse::<f64>().is_ok_and(|rate| rate > 0.0))
+                || !table.under(&format!("{prefix}pace")).is_empty()
+        };
         Scan {
-            is_bounded: table.option("source.monitor-interval").is_none()
-                && !table.has_source_setting("watch"),
+            is_bounded,
             has_changes: formats::has_changes(table),
             // Which rows are late should not depend on the size of batches. That costs nothing if none is.
-            has_watermark_per_row: true,
+            has_watermark_per_row: !is_bounded || is_paced("weir.") || is_paced("weir.source."),
         }
     }
 

@@ -110,7 +110,7 @@ impl TableRules for IcebergTables {
         Scan {
             is_bounded: !source_options::is_streaming(table),
             has_changes: false,
-            has_watermark_per_row: true,
+            has_watermark_per_row: source_options::is_streaming(table),
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod bad_records;
 mod joins;
+mod late_rows;
 mod over;
 mod python_process;
 mod quality;

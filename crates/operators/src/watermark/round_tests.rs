@@ -49,6 +49,14 @@ fn silent_split_holds_the_watermark_which_ends_at_the_ceiling() {
 }
 
 #[test]
+fn lowest_ceiling_holds_the_watermark_and_never_lets_the_subtask_idle() {
+    let mut held = subtask(Some(Ceiling::At(EventTime::MIN)));
+    let reads = "split add 0\nrows#0 90\nsplit wait 60\nsplit wait 60\nrows#0 20\nsplit finish 0";
+    assert_eq!(said(&mut held, reads), "");
+    assert_eq!(said(&mut held, "split none 60\nsplit none 60"), "");
+}
+
+#[test]
 fn times_of_splits_outlast_rounds_without_rows() {
     let mut first = subtask(at(10));
     let reads = "split add 0\nsplit add 1\nrows#0 90\nrows#1 40\nsplit bound 0\nsplit bound 1\nsplit none 0";

@@ -294,8 +294,9 @@ fn watermarks<'a>(
     }
     let is_by_default =
         scan.has_watermark_per_row && settings.get("pipeline.auto-watermark-interval").is_none();
-    if table.option("scan.watermark.emit.strategy").map_or(is_by_default, |when| when == "on-event") {
-        draft.set("per_row", Value::Bool(true));
+    let is_asked = table.option("scan.watermark.emit.strategy").map(|when| when == "on-event");
+    if let Some(is_per_row) = is_asked.or(is_by_default.then_some(true)) {
+        draft.set("per_row", Value::Bool(is_per_row));
     }
     Ok(draft)
 }

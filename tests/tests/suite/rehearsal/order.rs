@@ -52,7 +52,7 @@ struct ConfiguredPartitions(Box<dyn Source>);
 #[async_trait]
 impl Source for ConfiguredPartitions {
     fn describe(&self) -> SourceProperties {
-        self.0.describe()
+        SourceProperties { is_replay: true, ..self.0.describe() }
     }
 
     async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {

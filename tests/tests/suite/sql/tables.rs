@@ -7,6 +7,9 @@ use std::process::Command;
 use weir_testkit::{KafkaBroker, RedisServer, SchemaRegistry};
 use weir_tests::{DROP_BAD_RECORDS, command, defining, fail, files_below, run, succeed};
 
+/// Replays files as streams, so that their rows can be late.
+const REPLAY: (&str, &str) = ("pipeline.auto-watermark-interval", "0");
+
 fn sql(script: &str, definitions: &[(&str, &str)]) -> Command {
     defining(command(&["sql", "-e", script]), definitions)
 }
@@ -145,7 +148,7 @@ fn values_are_drawn_for_each_row_and_late_rows_see_their_watermark() {
         SELECT 'ids', COUNT(DISTINCT id), MIN(CHAR_LENGTH(id)) FROM t WHERE RAND() <> RAND();
         SELECT 'item', e FROM (SELECT COLLECT(n) AS c FROM t, UNNEST(a) AS u (n)), UNNEST(c) AS u (e);";
     let expected = ["20 65", "ids 3 36", "item 1", "item 1", "item 1", "item 2", "item 3"];
-    assert_eq!(rows(sql(script, &[("path", &path), ("parallelism.default", "2")])), expected);
+    assert_eq!(rows(sql(script, &[("path", &path), ("parallelism.default", "2"), REPLAY])), expected);
 }
 
 /// Which rows are late where two tables meet depends on timing. But each is either in the result or among the
@@ -173,19 +176,20 @@ fn rows_that_a_query_misses_are_the_late_rows_of_their_tables() {
         "SELECT MAX(n) OVER (PARTITION BY n ORDER BY t) AS n FROM v",
         "SELECT n FROM v QUALIFY ROW_NUMBER() OVER (PARTITION BY n ORDER BY t) = 1",
     ] {
-        let script = sql(&script.replace("QUERY", query), &[("path", &path)]);
+        let script = sql(&script.replace("QUERY", query), &[("path", &path), REPLAY]);
         assert_eq!(rows(script), ["40000 40000 0 1"], "{query}");
     }
 }
 
-/// The result of a query over one file with the columns `k`, `n` and `s`, a time in seconds.
+/// The result of a query over the replay of one file with the columns `k`, `n` and `s`, a time in seconds.
 fn over_file(format: &str, content: &str, query: &str) -> Vec<String> {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("in.txt").display().to_string();
     std::fs::write(&path, content).expect("write the input");
     let table = "
         CREATE TABLE a (k INT, n INT, s INT, t AS TO_TIMESTAMP_LTZ(s, 0), WATERMARK FOR t AS t)
-        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = '${format}');";
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = '${format}',
+          'scan.watermark.emit.strategy' = 'on-event');";
     rows(sql(&format!("{table}{query}"), &[("path", &path), ("format", format)]))
 }
 
@@ -386,7 +390,8 @@ fn settings_count_when_a_query_runs_and_a_misspelled_one_is_refused() {
         SELECT HOUR(window_start), COUNT(*) FROM TUMBLE(TABLE t, DESCRIPTOR(t), INTERVAL '1' HOUR)
         GROUP BY window_start, window_end;";
     let with = |key, value| sql(script, &[("path", &path), (key, value)]);
-    assert_eq!(rows(with("execution.runtime-mode", "streaming")), ["11 1", "9 1"], "the last row is late");
+    assert_eq!(rows(with(REPLAY.0, REPLAY.1)), ["11 1", "9 1"], "the last row is late");
+    assert_eq!(rows(with("execution.batch.target-rows", "1")), ["11 1", "9 2"], "a file has no late rows");
     assert_eq!(rows(with("execution.runtime-mode", "BATCH")), ["11 1", "9 2"]);
     assert!(fail(with("execution.runtime-mod", "batch")).contains("did you mean 'execution.runtime-mode'"));
 }
@@ -422,7 +427,7 @@ async fn topics_are_read_from_the_offsets_of_a_group_and_hold_upserts() {
         END;
         SELECT k, t, headers['h'] FROM copy; SELECT * FROM totals;";
     assert_eq!(rows(sql(&(tables.clone() + script), &[])), ["a 4", "b 2", "b 2025-03-24 09:00:00 x'41'"]);
-    assert_eq!(broker.end_of("copy", 0), 1, "no transaction by default, as in Flink");
+    assert!(broker.end_of("copy", 0) > 1, "the end of a transaction follows the record");
     let script = "SELECT * FROM source
         /*+ OPTIONS('properties.group.id' = 'new', 'properties.auto.offset.reset' = 'none') */";
     assert!(fail(sql(&(tables + script), &[])).contains("the group 'new' has no offset"));

@@ -56,7 +56,7 @@ impl SourceFactory for Numbers {
 #[async_trait]
 impl Source for Numbers {
     fn describe(&self) -> SourceProperties {
-        SourceProperties::new(Arc::new(Schema::empty()), true)
+        SourceProperties { is_replay: true, ..SourceProperties::new(Arc::new(Schema::empty()), true) }
     }
 
     async fn enumerate(self: Box<Self>, _: u32) -> Result<Vec<Split>> {

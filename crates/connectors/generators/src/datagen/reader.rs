@@ -44,7 +44,10 @@ impl SourceFactory for DatagenSource {
 #[async_trait]
 impl Source for DatagenSettings {
     fn describe(&self) -> SourceProperties {
-        SourceProperties::new(Arc::clone(&self.schema), self.numbering.rows.is_some())
+        SourceProperties {
+            is_replay: true,
+            ..SourceProperties::new(Arc::clone(&self.schema), self.numbering.rows.is_some())
+        }
     }
 
     async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {

@@ -58,7 +58,10 @@ impl SourceFactory for FakerSource {
 #[async_trait]
 impl Source for FakerSettings {
     fn describe(&self) -> SourceProperties {
-        SourceProperties::new(Arc::clone(&self.columns.schema), self.numbering.rows.is_some())
+        SourceProperties {
+            is_replay: true,
+            ..SourceProperties::new(Arc::clone(&self.columns.schema), self.numbering.rows.is_some())
+        }
     }
 
     async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {

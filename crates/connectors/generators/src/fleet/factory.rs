@@ -251,7 +251,11 @@ impl SourceFactory for FleetSource {
 #[async_trait]
 impl Source for FleetSettings {
     fn describe(&self) -> SourceProperties {
-        SourceProperties { can_project: true, ..SourceProperties::new(schema_of(&FleetColumn::ALL), true) }
+        SourceProperties {
+            can_project: true,
+            is_replay: true,
+            ..SourceProperties::new(schema_of(&FleetColumn::ALL), true)
+        }
     }
 
     async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {

@@ -101,7 +101,11 @@ impl SourceFactory for NexmarkSource {
 #[async_trait]
 impl Source for NexmarkSettings {
     fn describe(&self) -> SourceProperties {
-        SourceProperties { can_project: true, ..SourceProperties::new(self.table.schema(), true) }
+        SourceProperties {
+            can_project: true,
+            is_replay: true,
+            ..SourceProperties::new(self.table.schema(), true)
+        }
     }
 
     async fn enumerate(self: Box<Self>, parallelism: u32) -> Result<Vec<Split>> {

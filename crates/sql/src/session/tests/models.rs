@@ -112,7 +112,6 @@ fn predictions_follow_the_columns_of_their_input() {
               watermark
                 column: t
                 max_out_of_orderness: 5 s
-                per_row: true
               project
               call
               project
