@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use weir_core::Value;
 
-use crate::time_zone::{LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED};
+use crate::time_zone::{COLUMN_ZONES, LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED, for_each_timestamp};
 use crate::{Column, Groups, Kind, Result, SqlTable, SqlType, Takes};
 
 /// The operators of a table that `weir.<role>.<setting>` can name.
@@ -22,6 +22,23 @@ pub struct Draft<'a> {
     pub settings: BTreeMap<String, Value>,
     /// The option behind a setting, by the path of the setting.
     pub origins: BTreeMap<String, String>,
+}
+
+/// Sets [`COLUMN_ZONES`] among the settings of a format, if they are those for reading text.
+fn set_column_zones(settings: &mut BTreeMap<String, Value>, table: &SqlTable<'_>, zone: &str) {
+    let prefix = settings.get("prefix").and_then(Value::as_text).unwrap_or_default();
+    let mut zones = BTreeMap::new();
+    for column in table.columns.iter() {
+        let Some(name) = column.name.strip_prefix(prefix) else { continue };
+        for_each_timestamp(name, &column.sql_type, &mut |path, of| {
+            if matches!(of, SqlType::TimestampLtz(_)) {
+                zones.insert(path.to_owned(), text(zone));
+            }
+        });
+    }
+    if settings.contains_key("convert") && !zones.is_empty() {
+        settings.entry(COLUMN_ZONES.name.to_owned()).or_insert(Value::Map(zones));
+    }
 }
 
 impl<'a> Draft<'a> {
@@ -111,6 +128,12 @@ impl<'a> Draft<'a> {
         let names: Vec<&String> = local.map(|column| &column.name).collect();
         if declares(LOCAL_COLUMNS) && has_zone && !names.is_empty() {
             self.set(LOCAL_COLUMNS.name, texts(names));
+        }
+        if zone != "UTC" {
+            set_column_zones(&mut self.settings, table, zone);
+            if let Some(Value::Map(of_keys)) = self.settings.get_mut("key_format") {
+                set_column_zones(of_keys, table, zone);
+            }
         }
     }
 

@@ -16,7 +16,9 @@ mod spellings;
 
 use chrono::NaiveDate;
 
-pub use self::iso::{read_date, read_millis_utc, read_time, read_timestamp, read_timestamp_in};
+pub use self::iso::{
+    read_date, read_local_timestamp, read_millis_utc, read_time, read_timestamp, read_timestamp_in,
+};
 pub use self::pattern::{TimePattern, check_pattern_length, zone_or_short_name};
 pub use self::spellings::{guess_time, guess_timestamp};
 

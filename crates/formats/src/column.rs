@@ -11,6 +11,8 @@ use arrow_array::types::{
 use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray, PrimitiveArray, StringArray, StructArray};
 use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBuffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields, TimeUnit};
+use weir_core::time_text::{read_local_timestamp, read_timestamp};
+use weir_core::time_zone::{TimeZone, ZoneClock};
 
 /// Values of a primitive type.
 pub struct NumberBuilder<T: ArrowPrimitiveType> {
@@ -46,6 +48,30 @@ impl<T: ArrowPrimitiveType> NumberBuilder<T> {
         let values = ScalarBuffer::from(std::mem::replace(&mut self.values, fresh));
         let array = PrimitiveArray::<T>::try_new(values, self.nulls.finish())?;
         Ok(Arc::new(array.with_data_type(self.data_type.clone())))
+    }
+}
+
+/// Values of type `TIMESTAMP`.
+pub struct TimestampBuilder {
+    numbers: NumberBuilder<TimestampMicrosecondType>,
+    /// That of texts without an offset, unless they are in UTC.
+    clock: Option<Box<ZoneClock>>,
+}
+
+impl TimestampBuilder {
+    /// Adds a value.
+    #[inline(always)]
+    pub fn push(&mut self, time: i64) {
+        self.numbers.push(time);
+    }
+
+    /// The value that a text of ISO 8601 has in this column.
+    #[inline]
+    pub fn read(&mut self, text: &[u8]) -> Option<i64> {
+        match &mut self.clock {
+            Some(clock) => read_local_timestamp(text, clock),
+            None => read_timestamp(text),
+        }
     }
 }
 
@@ -233,7 +259,7 @@ pub enum ColumnBuilder {
     /// `TIME`
     Time(NumberBuilder<Time64MicrosecondType>),
     /// `TIMESTAMP`
-    Timestamp(NumberBuilder<TimestampMicrosecondType>),
+    Timestamp(TimestampBuilder),
     /// `ARRAY`
     List(ListBuilder),
     /// `ROW`
@@ -261,9 +287,10 @@ impl ColumnBuilder {
             DataType::Binary => ColumnBuilder::Bytes(TextBuilder::new()),
             DataType::Date32 => ColumnBuilder::Date(NumberBuilder::new(data_type)),
             DataType::Time64(TimeUnit::Microsecond) => ColumnBuilder::Time(NumberBuilder::new(data_type)),
-            DataType::Timestamp(TimeUnit::Microsecond, _) => {
-                ColumnBuilder::Timestamp(NumberBuilder::new(data_type))
-            }
+            DataType::Timestamp(TimeUnit::Microsecond, _) => ColumnBuilder::Timestamp(TimestampBuilder {
+                numbers: NumberBuilder::new(data_type),
+                clock: None,
+            }),
             DataType::List(field) => ColumnBuilder::List(ListBuilder {
                 field: Arc::clone(field),
                 ends: vec![0],
@@ -288,6 +315,22 @@ impl ColumnBuilder {
     /// Whether decoders must refuse fields that its rows do not declare.
     pub fn set_refuses_unknown(&mut self, refuses_unknown: bool) {
         self.for_each_row(&|rows| rows.refuses_unknown = refuses_unknown);
+    }
+
+    /// Gives its timestamps at any depth the zones that `zone_of` has for their paths.
+    pub(crate) fn set_zones(&mut self, path: &str, zone_of: &impl Fn(&str) -> Option<TimeZone>) {
+        match self {
+            ColumnBuilder::Timestamp(column) => {
+                column.clock = zone_of(path).map(ZoneClock::new).map(Box::new)
+            }
+            ColumnBuilder::List(column) => column.items.set_zones(path, zone_of),
+            ColumnBuilder::Row(rows) => {
+                for (field, column) in rows.fields.iter().zip(&mut rows.columns) {
+                    column.set_zones(&format!("{path}.{}", field.name()), zone_of);
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Changes the builders of rows at any depth.
@@ -316,7 +359,7 @@ impl ColumnBuilder {
             ColumnBuilder::Text(column) | ColumnBuilder::Bytes(column) => column.ends.len() - 1,
             ColumnBuilder::Date(column) => column.values.len(),
             ColumnBuilder::Time(column) => column.values.len(),
-            ColumnBuilder::Timestamp(column) => column.values.len(),
+            ColumnBuilder::Timestamp(column) => column.numbers.values.len(),
             ColumnBuilder::List(column) => column.ends.len() - 1,
             ColumnBuilder::Row(column) => column.closed(),
         }
@@ -344,7 +387,7 @@ impl ColumnBuilder {
             ColumnBuilder::Text(column) | ColumnBuilder::Bytes(column) => column.push_null(),
             ColumnBuilder::Date(column) => column.push_null(),
             ColumnBuilder::Time(column) => column.push_null(),
-            ColumnBuilder::Timestamp(column) => column.push_null(),
+            ColumnBuilder::Timestamp(column) => column.numbers.push_null(),
             ColumnBuilder::List(column) => {
                 column.ends.push(column.items.len() as i32);
                 column.nulls.append_null();
@@ -373,7 +416,7 @@ impl ColumnBuilder {
             ColumnBuilder::Text(column) | ColumnBuilder::Bytes(column) => column.truncate(rows),
             ColumnBuilder::Date(column) => column.truncate(rows),
             ColumnBuilder::Time(column) => column.truncate(rows),
-            ColumnBuilder::Timestamp(column) => column.truncate(rows),
+            ColumnBuilder::Timestamp(column) => column.numbers.truncate(rows),
             ColumnBuilder::List(column) => {
                 column.ends.truncate(rows + 1);
                 column.items.truncate(column.ends.last().map_or(0, |end| *end as usize));
@@ -404,7 +447,7 @@ impl ColumnBuilder {
             ColumnBuilder::Bytes(column) => column.finish_bytes()?,
             ColumnBuilder::Date(column) => column.finish()?,
             ColumnBuilder::Time(column) => column.finish()?,
-            ColumnBuilder::Timestamp(column) => column.finish()?,
+            ColumnBuilder::Timestamp(column) => column.numbers.finish()?,
             ColumnBuilder::List(column) => {
                 let ends = std::mem::replace(&mut column.ends, vec![0]);
                 let offsets = OffsetBuffer::new(ScalarBuffer::from(ends));

@@ -77,7 +77,7 @@ fn converted(column: &mut ColumnBuilder, raw: &[u8]) -> Option<()> {
         }
         ColumnBuilder::Date(days) => days.push(text::read_date(word.as_bytes())?),
         ColumnBuilder::Time(times) => times.push(read_time(word.as_bytes())?),
-        ColumnBuilder::Timestamp(times) => times.push(text::read_timestamp(word.as_bytes())?),
+        ColumnBuilder::Timestamp(times) => times.read(word.as_bytes()).map(|time| times.push(time))?,
         ColumnBuilder::Bytes(_) | ColumnBuilder::List(_) | ColumnBuilder::Row(_) => return None,
     }
     Some(())
@@ -249,6 +249,7 @@ mod tests {
                 syntax: csv::CsvSyntax::default(),
                 null: None,
                 conversion,
+                zones: Default::default(),
                 quoted_newlines: true,
                 line_bytes_max: 1000,
             };
@@ -272,6 +273,7 @@ mod tests {
                 syntax: csv::CsvSyntax::default(),
                 null: null.map(str::to_owned),
                 conversion,
+                zones: Default::default(),
                 quoted_newlines: true,
                 line_bytes_max: 1000,
             };

@@ -30,6 +30,7 @@ pub mod table;
 pub mod text_columns;
 pub mod values;
 mod variety;
+pub mod zones;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

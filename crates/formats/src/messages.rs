@@ -19,6 +19,7 @@ use crate::json::{ChangeOptions, Envelope};
 use crate::registry::{RegistryDecoder, RegistrySettings, SinkSchema, baseline};
 use crate::spelling::Spelling;
 use crate::text::can_write;
+use crate::zones::ColumnZones;
 use crate::{Decode, SchemaVersions, csv, json, raw, unreadable_columns};
 #[cfg(feature = "schemas")]
 use crate::{avro, protobuf};
@@ -145,6 +146,8 @@ pub enum ReadFormat {
         refuses_missing: bool,
         /// What becomes of values that do not have the type of their column.
         conversion: Conversion,
+        /// The zones of times without an offset.
+        zones: ColumnZones,
     },
     /// A change event of a database in JSON.
     JsonChanges {
@@ -200,6 +203,7 @@ impl ReadFormat {
                 syntax: csv::read_syntax(settings),
                 null: settings.text("null"),
                 conversion: Conversion::read(settings),
+                zones: ColumnZones::read(settings),
                 quoted_newlines: false,
                 line_bytes_max: record_bytes_max,
             }),
@@ -228,6 +232,7 @@ impl ReadFormat {
                     refuses_unknown: refuses_unknown_fields(settings),
                     refuses_missing: refuses_missing_fields(settings),
                     conversion: Conversion::read(settings),
+                    zones: ColumnZones::read(settings),
                 },
             },
         };
@@ -335,8 +340,9 @@ impl ReadFormat {
     ) -> Result<Box<dyn Decode>> {
         let columns = Arc::clone(columns);
         Ok(match self {
-            ReadFormat::Json { refuses_unknown, refuses_missing, conversion } => {
-                let decoder = json::Decoder::new(columns, record_bytes_max)?.converting(*conversion);
+            ReadFormat::Json { refuses_unknown, refuses_missing, conversion, zones } => {
+                let decoder =
+                    json::Decoder::new(columns, record_bytes_max)?.converting(*conversion).in_zones(zones);
                 Box::new(decoder.refusing_unknown(*refuses_unknown).refusing_missing(*refuses_missing))
             }
             ReadFormat::JsonChanges { options, .. } => {

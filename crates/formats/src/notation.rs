@@ -227,7 +227,9 @@ impl ColumnNotation {
             // Spreadsheets write a date as its midnight, in any zone. Any other time would be lost.
             Kind::Date if time.wall_time % DAY == 0 => civil(time.wall_time).map(|of| of.date().to_string()),
             Kind::Date => civil(time.wall_time).map(|of| of.to_string()),
-            _ => civil(time.instant()).map(|of| of.to_string()),
+            // Without its `Z` it would be read in the zone of the column.
+            _ if time.offset.is_some() => civil(time.instant()).map(|of| format!("{of}Z")),
+            _ => civil(time.wall_time).map(|of| of.to_string()),
         })
     }
 
@@ -312,7 +314,9 @@ mod tests {
     #[track_caller]
     fn check(column: &ColumnNotation, values: &[&str], expected: Result<Option<&str>, &'static str>) {
         for value in values {
-            assert_eq!(column.respell(value.as_bytes()), expected.map(|of| of.map(str::to_owned)), "{value}");
+            let found = column.respell(value.as_bytes());
+            let found = found.map(|usual| usual.map(|usual| usual.trim_end_matches('Z').to_owned()));
+            assert_eq!(found, expected.map(|of| of.map(str::to_owned)), "{value}");
         }
     }
 

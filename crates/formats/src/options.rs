@@ -1,6 +1,7 @@
 //! The formats with their settings and SQL options. Connectors list those that they have.
 
 use weir_connector_spec::Takes::{Boolean, Choice, Ignored, Refused, Structure, Text, Texts};
+use weir_connector_spec::time_zone::COLUMN_ZONES;
 use weir_connector_spec::{Format, Setting, Takes, option, setting};
 
 const FALSE: Takes = Choice(&["false"]);
@@ -25,12 +26,15 @@ pub const SCHEMA: &[Setting] =
     &[setting("schema", Structure, "A list of `name TYPE`. SQL takes the table's columns.").required()];
 
 /// How text is read.
-pub const CONVERT: &[Setting] = &[setting(
-    "convert",
-    Choice(&["none", "text", "flink", "flink_or_null"]),
-    "Sources: what happens to a value of another type. SQL sets `flink`.",
-)
-.or("none")];
+pub const CONVERT: &[Setting] = &[
+    setting(
+        "convert",
+        Choice(&["none", "text", "flink", "flink_or_null"]),
+        "Sources: what happens to a value of another type. SQL sets `flink`.",
+    )
+    .or("none"),
+    COLUMN_ZONES,
+];
 const LENIENT: &[Setting] = &[option("ignore-parse-errors", Boolean, "Sets `convert: flink_or_null`.")];
 const TIMESTAMPS: &[Setting] =
     &[setting("timestamps", Structure, "Sinks: a pattern for each timestamp column, by its path.")];

@@ -7,6 +7,7 @@ use weir_connector_api::{OperatorError, Result};
 
 use crate::BATCH_BYTES_MAX;
 use crate::column::ColumnBuilder;
+use crate::zones::ColumnZones;
 
 /// Why a value of a record cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +56,12 @@ impl RowsBuilder {
                 .ok_or_else(|| OperatorError::internal(format!("column '{}' cannot be read", field.name())))
         });
         Ok(RowsBuilder { columns: columns.collect::<Result<_>>()?, schema, rows: 0, bytes: 0 })
+    }
+
+    /// Says in which zones texts without an offset are.
+    pub(crate) fn in_zones(mut self, zones: &ColumnZones) -> RowsBuilder {
+        zones.apply(&self.schema, &mut self.columns);
+        self
     }
 
     /// Adds the rows of a record, mostly one. `read` adds as many values to each column.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_spec::time_zone::for_each_timestamp;
 use weir_connector_spec::{
     Column, Draft, Format, Groups, RecordPart, Result, SqlTable, SqlType, text, texts,
 };
@@ -218,20 +219,11 @@ pub fn set_for_writing<'c>(
 /// Says of each timestamp within a type how it is spelled: with the digits of its precision, and with a `Z`
 /// if it is an instant.
 fn add_patterns(path: &str, of: &SqlType, between: char, patterns: &mut BTreeMap<String, Value>) {
-    match of {
-        SqlType::Timestamp(precision) | SqlType::TimestampLtz(precision) => {
-            let fraction = format!(".{}", "S".repeat(usize::from(*precision)));
-            let zone = if matches!(of, SqlType::TimestampLtz(_)) { "Z" } else { "" };
-            let pattern = format!("yyyy-MM-dd{between}HH:mm:ss{}{zone}", fraction.trim_end_matches('.'));
-            patterns.insert(path.to_owned(), text(pattern));
-        }
-        SqlType::Array(item) => add_patterns(path, item, between, patterns),
-        SqlType::Map(_, value) => add_patterns(&format!("{path}.value"), value, between, patterns),
-        SqlType::Row(fields) => {
-            fields
-                .iter()
-                .for_each(|(name, of)| add_patterns(&format!("{path}.{name}"), of, between, patterns));
-        }
-        _ => {}
-    }
+    for_each_timestamp(path, of, &mut |path, of| {
+        let (SqlType::Timestamp(precision) | SqlType::TimestampLtz(precision)) = of else { return };
+        let fraction = format!(".{}", "S".repeat(usize::from(*precision)));
+        let zone = if matches!(of, SqlType::TimestampLtz(_)) { "Z" } else { "" };
+        let pattern = format!("yyyy-MM-dd{between}HH:mm:ss{}{zone}", fraction.trim_end_matches('.'));
+        patterns.insert(path.to_owned(), text(pattern));
+    });
 }

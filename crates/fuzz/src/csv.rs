@@ -35,6 +35,7 @@ pub fn check(input: &[u8]) -> usize {
         syntax,
         null: is_set(4).then(|| "\\N".to_owned()),
         conversion: crate::json::conversion(choice >> 2),
+        zones: Default::default(),
         quoted_newlines: is_set(5),
         line_bytes_max: LINE_BYTES_MAX,
     };

@@ -42,7 +42,13 @@ pub fn check(input: &[u8]) -> usize {
         let key = if choice & 8 == 0 { vec!["n".to_owned()] } else { Vec::new() };
         let envelopes = [Envelope::Canal, Envelope::Maxwell, Envelope::Debezium, Envelope::DebeziumKey];
         let envelope = envelopes[usize::from((choice >> 5) & 3)];
-        let options = ChangeOptions { envelope, conversion, time_units: [].into(), includes: [None, None] };
+        let options = ChangeOptions {
+            envelope,
+            conversion,
+            zones: Default::default(),
+            time_units: [].into(),
+            includes: [None, None],
+        };
         let changes = changelog(schema, &key);
         let decoder =
             || ChangeDecoder::new(changes.clone(), &options, LINE_BYTES_MAX).expect("the columns fit");

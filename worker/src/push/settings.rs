@@ -15,6 +15,7 @@ use weir_formats::convert::Conversion;
 use weir_formats::json::Decoder;
 use weir_formats::messages::{refuses_missing_fields, refuses_unknown_fields};
 use weir_formats::options::{CONVERT, JSON_READ, SCHEMA};
+use weir_formats::zones::ColumnZones;
 use weir_graph::push::{PUSH_SOURCE, REPLY_SINK};
 use weir_proto::PUSH_BYTES_MAX;
 
@@ -88,6 +89,7 @@ impl PushSettings {
             settings.problem("id_ttl", "has no effect without 'id': name the column of the id");
         }
         let conversion = Conversion::read(settings);
+        let zones = ColumnZones::read(settings);
         let refuses_unknown = refuses_unknown_fields(settings);
         let refuses_missing = refuses_missing_fields(settings);
         let schema = weir_formats::schema::read_schema(settings)?;
@@ -104,6 +106,7 @@ impl PushSettings {
         decoder.refuse_arrays();
         let decoder = decoder
             .converting(conversion)
+            .in_zones(&zones)
             .refusing_unknown(refuses_unknown)
             .refusing_missing(refuses_missing);
         Some(PushSettings { schema, id, decoder })

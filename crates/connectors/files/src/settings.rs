@@ -20,6 +20,7 @@ use weir_formats::messages::{Framing, read_optional_key, refuses_missing_fields,
 #[cfg(feature = "schemas")]
 use weir_formats::protobuf::{MessageType, delimited::DelimitedDecoder};
 use weir_formats::schema::read_schema;
+use weir_formats::zones::ColumnZones;
 use weir_formats::{Decode, csv, json, raw, unreadable_columns};
 
 use crate::bucket_settings::read_s3;
@@ -43,6 +44,8 @@ pub enum Format {
         refuses_missing: bool,
         /// What becomes of values that do not have the type of their column.
         conversion: Conversion,
+        /// The zones of times without an offset.
+        zones: ColumnZones,
     },
     /// Lines with the change events of a database.
     JsonChanges(ChangeOptions),
@@ -304,8 +307,9 @@ impl SourceSettings {
     pub fn decoder(&self) -> Result<SplitDecoder> {
         let schema = Arc::clone(&self.schema);
         Ok(match &self.format {
-            Format::Json { refuses_unknown, refuses_missing, conversion } => {
-                let decoder = json::Decoder::new(schema, self.line_bytes_max)?.converting(*conversion);
+            Format::Json { refuses_unknown, refuses_missing, conversion, zones } => {
+                let decoder =
+                    json::Decoder::new(schema, self.line_bytes_max)?.converting(*conversion).in_zones(zones);
                 let decoder = decoder.with_notation(&self.layout.notation);
                 SplitDecoder::Json(Box::new(
                     decoder.refusing_unknown(*refuses_unknown).refusing_missing(*refuses_missing),
@@ -417,6 +421,7 @@ fn read_format(
                 syntax: csv::CsvSyntax { is_padded, skips_empty_rows, ..syntax },
                 null,
                 conversion: Conversion::read(settings),
+                zones: ColumnZones::read(settings),
                 quoted_newlines: quoted_newlines.unwrap_or(true),
                 line_bytes_max,
             };
@@ -447,6 +452,7 @@ fn read_format(
                     refuses_unknown: refuses_unknown_fields(settings),
                     refuses_missing: refuses_missing_fields(settings),
                     conversion: Conversion::read(settings),
+                    zones: ColumnZones::read(settings),
                 },
             })
         }

@@ -109,12 +109,13 @@ impl KeyColumns {
         if values.has_changes() {
             settings.problem("format", "its values are changes with their own key: keys give no columns");
         }
-        if let ReadFormat::Json { conversion, .. } | ReadFormat::Csv(csv::CsvOptions { conversion, .. }) =
-            &mut self.format
-            && let ReadFormat::Json { conversion: of_values, .. } = values
+        if let ReadFormat::Json { conversion, zones, .. }
+        | ReadFormat::Csv(csv::CsvOptions { conversion, zones, .. }) = &mut self.format
+            && let ReadFormat::Json { conversion: of_values, zones: zones_of_values, .. } = values
             && self.is_named_only
         {
             *conversion = *of_values;
+            zones.clone_from(zones_of_values);
         }
     }
 
@@ -132,7 +133,12 @@ impl KeyColumns {
 fn named_format(settings: &Settings<'_>, fields: &Schema) -> ReadFormat {
     let is_json = settings.choice(KEY_FORMAT, &["text", "json"]) == Some("json");
     let format = if is_json || fields.fields().len() != 1 {
-        ReadFormat::Json { refuses_unknown: false, refuses_missing: false, conversion: Conversion::None }
+        ReadFormat::Json {
+            refuses_unknown: false,
+            refuses_missing: false,
+            conversion: Conversion::None,
+            zones: Default::default(),
+        }
     } else if raw::unreadable(fields).is_none() {
         ReadFormat::Raw { replaces_invalid: false }
     } else {
@@ -141,6 +147,7 @@ fn named_format(settings: &Settings<'_>, fields: &Schema) -> ReadFormat {
             syntax: csv::CsvSyntax::default(),
             null: None,
             conversion: Conversion::None,
+            zones: Default::default(),
             quoted_newlines: false,
             line_bytes_max: RECORD_BYTES_MAX,
         })

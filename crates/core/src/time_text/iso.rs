@@ -57,8 +57,14 @@ pub fn read_timestamp(text: &[u8]) -> Option<i64> {
     EventTime(time).is_sane().then_some(time)
 }
 
-/// As [`read_timestamp`], but a time without an offset is in the zone of `clock`. A date alone is its
-/// midnight, and the name of a zone may follow the time.
+/// As [`read_timestamp`], but a time without an offset is in the zone of `clock`.
+pub fn read_local_timestamp(text: &[u8], clock: &mut ZoneClock) -> Option<i64> {
+    let (wall_time, offset) = read_wall_time(text)?;
+    let time = if offset.is_empty() { clock.instant(wall_time) } else { wall_time - read_offset(offset)? };
+    EventTime(time).is_sane().then_some(time)
+}
+
+/// As [`read_local_timestamp`], but a date alone is its midnight, and the name of a zone may follow the time.
 pub fn read_timestamp_in(text: &str, clock: &mut ZoneClock) -> Option<i64> {
     let midnight = || Some((i64::from(read_date(text.as_bytes())?) * DAY, &b""[..]));
     let (wall_time, zone) = read_wall_time(text.as_bytes()).or_else(midnight)?;

@@ -33,6 +33,7 @@ use crate::convert::{Conversion, check_millis, read_float, read_time};
 use crate::messages::{LENGTH_BYTES, next_frame};
 use crate::names::places_of;
 use crate::notation::{ColumnNotation, MarkEvidence, Notation, is_usual_null};
+use crate::zones::ColumnZones;
 use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
 
 /// Code of records that do not match the schema.
@@ -49,6 +50,8 @@ pub struct CsvOptions {
     pub null: Option<String>,
     /// What becomes of values that do not have the type of their column.
     pub conversion: Conversion,
+    /// The zones of times without an offset.
+    pub zones: ColumnZones,
     /// Whether quoted fields may contain line ends.
     pub quoted_newlines: bool,
     /// Longest record.
@@ -196,7 +199,8 @@ impl Decoder {
                 OperatorError::internal(format!("column '{}' cannot be read from CSV", field.name()))
             })
         });
-        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let mut columns = columns.collect::<Result<Vec<_>>>()?;
+        options.zones.apply(&schema, &mut columns);
         Ok(Decoder {
             field_numbers: (0..columns.len()).collect(),
             field_count: columns.len(),
@@ -540,7 +544,7 @@ fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> Pushed {
             let millis = parse::<i64>(word, "").ok();
             let time = match millis {
                 Some(millis) => text::timestamp_from_millis(check_millis(millis)?),
-                None => text::read_timestamp(word),
+                None => numbers.read(word),
             };
             numbers.push(
                 time.ok_or("expected a timestamp of the years 1 to 9999: RFC 3339 or epoch milliseconds")?,
@@ -580,6 +584,7 @@ mod tests {
             syntax: CsvSyntax::default(),
             null: None,
             conversion: Conversion::None,
+            zones: ColumnZones::default(),
             quoted_newlines: true,
             line_bytes_max: 1000,
         }

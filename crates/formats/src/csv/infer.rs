@@ -194,7 +194,14 @@ fn names_years(row: &[String], body: &[(&[u8], Vec<String>)]) -> bool {
 
 pub(super) fn options(syntax: CsvSyntax) -> CsvOptions {
     let (conversion, line_bytes_max) = (Conversion::None, usize::MAX);
-    CsvOptions { syntax, null: None, conversion, quoted_newlines: true, line_bytes_max }
+    CsvOptions {
+        syntax,
+        null: None,
+        conversion,
+        zones: Default::default(),
+        quoted_newlines: true,
+        line_bytes_max,
+    }
 }
 
 /// The records with their fields, without the line by which Excel names a delimiter.

@@ -27,9 +27,10 @@ use super::scan::{
     QuotedText, ScanError, ScanResult, byte, chunk, colon, fault, float, float32, integer, literal,
     number_end, plain_decimal, skip_space, skip_value, string_end, unescape,
 };
-use crate::column::{ColumnBuilder, ListBuilder, RowBuilder};
+use crate::column::{ColumnBuilder, ListBuilder, RowBuilder, TimestampBuilder};
 use crate::convert::{Conversion, check_millis, read_time};
 use crate::notation::ColumnNotation;
+use crate::zones::ColumnZones;
 use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, DecodedArray, text, too_long};
 
 mod alike;
@@ -136,6 +137,12 @@ impl Decoder {
     /// Says what becomes of values that do not have the type of their column.
     pub fn converting(mut self, conversion: Conversion) -> Self {
         self.conversion = conversion;
+        self
+    }
+
+    /// Says in which zones times without an offset are.
+    pub fn in_zones(mut self, zones: &ColumnZones) -> Self {
+        zones.apply(&self.schema, &mut self.columns);
         self
     }
 
@@ -386,7 +393,7 @@ fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Conver
             Ok(end)
         }
         ColumnBuilder::Timestamp(numbers) => {
-            let (time, end) = timestamp(bytes, at)?;
+            let (time, end) = timestamp(numbers, bytes, at)?;
             numbers.push(time);
             Ok(end)
         }
@@ -501,7 +508,7 @@ fn non_finite(bytes: &[u8], at: usize) -> ScanResult<(f64, usize)> {
 }
 
 #[inline(always)]
-fn timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
+fn timestamp(column: &mut TimestampBuilder, bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
     // Most have milliseconds and a Z. What is a timestamp has no quote and no escape, so it needs no search.
     if let Some([b'"', content @ .., b'"']) = chunk::<26>(bytes, at)
         && let Some(time) = text::read_millis_utc(content)
@@ -510,20 +517,20 @@ fn timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
     }
     // SQL's have no Z.
     if let Some([b'"', content @ .., b'"']) = chunk::<25>(bytes, at)
-        && let Some(time) = text::read_timestamp(content)
+        && let Some(time) = column.read(content)
     {
         return Ok((time, at + 25));
     }
-    other_timestamp(bytes, at)
+    other_timestamp(column, bytes, at)
 }
 
-fn other_timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
+fn other_timestamp(column: &mut TimestampBuilder, bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
     const EXPECTED: &str = "expected a timestamp: RFC 3339 text or epoch milliseconds";
     const OUTSIDE: &str = "the timestamp is no valid time of the years 1 to 9999";
     let (time, end) = match byte(bytes, at) {
         b'"' => {
             let (content, end) = plain_text(bytes, at, EXPECTED)?;
-            (text::read_timestamp(content), end)
+            (column.read(content), end)
         }
         b'-' | b'0'..=b'9' => {
             let (millis, end) = integer(bytes, at)?;

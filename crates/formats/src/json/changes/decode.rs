@@ -94,7 +94,7 @@ impl ChangeDecoder {
             after: cells(),
             has_bad_value: false,
         };
-        Ok(ChangeDecoder { events, rows: RowsBuilder::new(schema)?, line_bytes_max })
+        Ok(ChangeDecoder { events, rows: RowsBuilder::new(schema)?.in_zones(&options.zones), line_bytes_max })
     }
 
     /// Decodes an event. Returns code and reason if it is bad.

@@ -26,6 +26,7 @@ pub use decode::ChangeDecoder;
 pub use metadata::EnvelopeField;
 
 use crate::convert::Conversion;
+use crate::zones::ColumnZones;
 
 /// The setting with the unit of times that are bare numbers.
 const TIME_UNIT: &str = "time_unit";
@@ -70,6 +71,8 @@ pub struct ChangeOptions {
     pub envelope: Envelope,
     /// What becomes of values that do not have the type of their column.
     pub conversion: Conversion,
+    /// The zones of times without an offset.
+    pub zones: ColumnZones,
     /// By column, for times whose event does not name a unit. **Units**: so many make a second.
     pub time_units: BTreeMap<String, i64>,
     /// Regular expressions for the database and the table of the events that are read.
@@ -87,6 +90,7 @@ impl ChangeOptions {
         ChangeOptions {
             envelope,
             conversion: Conversion::read(settings),
+            zones: ColumnZones::read(settings),
             time_units: read_time_units(settings, columns),
             includes: INCLUDES.map(include),
         }

@@ -6,7 +6,7 @@
 use super::super::field_order::Expected;
 use super::super::scan::{ScanResult, first_mark, float, integer, short_number_len};
 use super::timestamp;
-use crate::column::ColumnBuilder;
+use crate::column::{ColumnBuilder, TimestampBuilder};
 
 /// The window of a number or a timestamp.
 const NUMBER_BYTES: usize = 32;
@@ -34,7 +34,7 @@ pub(super) fn read(
         Some(ColumnBuilder::Float64(numbers)) => numbers!(numbers, float),
         Some(ColumnBuilder::Timestamp(numbers)) => {
             let mut minute = None;
-            numbers!(numbers, |window, _| near_timestamp(window, &mut minute))
+            numbers!(numbers, |window, _| near_timestamp(numbers, window, &mut minute))
         }
         Some(ColumnBuilder::Text(column)) => texts(
             field,
@@ -57,26 +57,36 @@ pub(super) fn read(
     }
 }
 
+/// The minute of the last timestamp.
+struct KnownMinute {
+    text: [u8; 16],
+    /// That of the whole value, which shows whether it has a `Z`.
+    len: usize,
+    time: i64,
+}
+
 /// [`timestamp`]. Neighbours often share their minute, so `minute` keeps the last one and its text.
 #[inline(always)]
 fn near_timestamp(
+    column: &mut TimestampBuilder,
     window: &[u8; NUMBER_BYTES],
-    minute: &mut Option<([u8; 16], i64)>,
+    minute: &mut Option<KnownMinute>,
 ) -> ScanResult<(i64, usize)> {
     let Some([b'"', text @ .., b':', tens, ones, b'.', tenths, hundredths, millis]) =
         window.first_chunk::<24>()
     else {
-        return timestamp(window, 0);
+        return timestamp(column, window, 0);
     };
     let digits = [tens, ones, tenths, hundredths, millis].map(|digit| i64::from(digit.wrapping_sub(b'0')));
     let len = 25 + usize::from(window[24] == b'Z');
     if window[len - 1] != b'"' || digits[0] > 5 || digits.iter().any(|digit| *digit > 9) {
-        return timestamp(window, 0);
+        return timestamp(column, window, 0);
     }
     let micros = 1000 * digits.iter().fold(0, |number, digit| 10 * number + digit);
     match minute {
-        Some((known, time)) if known == text => Ok((*time + micros, len)),
-        _ => timestamp(window, 0).inspect(|(time, _)| *minute = Some((*text, time - micros))),
+        Some(known) if known.text == *text && known.len == len => Ok((known.time + micros, len)),
+        _ => timestamp(column, window, 0)
+            .inspect(|(time, _)| *minute = Some(KnownMinute { text: *text, len, time: time - micros })),
     }
 }
 

@@ -165,3 +165,16 @@ fn statement_is_told_of_the_text_that_it_does_not_parse() {
     let problems = prepare(&mut session(), "SELECT SUM(fee) FROM 'f'").expect_err("it is text");
     assert!(problems.iter().any(|problem| problem.reason == "'fee' has a stray cell"), "{problems:?}");
 }
+
+#[test]
+fn instants_of_text_are_read_in_the_zone_of_the_session() {
+    let script = "SET 'table.local-time-zone' = 'Europe/Berlin';
+        CREATE TABLE t (paid TIMESTAMP_LTZ(6), wall TIMESTAMP(6), r ROW<seen TIMESTAMP_LTZ(6)>)
+          WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json');
+        SELECT * FROM t";
+    let steps = prepare(&mut session(), script).expect(script);
+    let Some(Step::Select(prepared, _)) = steps.last() else { panic!("no query") };
+    let source = prepared.job.operators.iter().find(|of| of.kind == "file_source").expect("a source");
+    let zones = ["paid", "r.seen"].map(|path| (path, weir_core::Value::from("Europe/Berlin")));
+    assert_eq!(source.settings["time_zones"], weir_core::Value::from(zones));
+}
