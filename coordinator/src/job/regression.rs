@@ -1,8 +1,9 @@
-//! Finds a revision that turns most records into dead letters where the one before it did not. Pure.
+//! Judges each checkpoint of a stream: has a step turned most of its records into dead letters? Pure.
 //!
-//! It reads the counters of a manifest before that is committed, so a rollback reads those records again. A
-//! few records prove nothing, and a commit would keep them from the revision before. So their checkpoints are
-//! held back until more records decide, or until the wait does harm.
+//! It reads the counters of a manifest before that is committed, so the next run reads those records again.
+//! A few records prove nothing, and are committed as dead letters. Only on probation, where a commit would
+//! keep them from the revision before, are their checkpoints held back until more records decide, or until
+//! the wait does harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use weir_graph::{JobPlan, OutputTag, Target};
 use weir_proto::v1;
 
 use super::counters::{RECORDS_IN, total};
-use super::rejections::Rejection;
+use super::rejections::{Rejection, TO_GO_ON};
 
 /// Fewer bad records may be chance.
 const BAD_MIN: u64 = 10;
@@ -26,7 +27,7 @@ const AWAITED_HOLD_MAX: Duration = Duration::from_secs(15);
 /// How long it lasts otherwise. Sources keep their input meanwhile, and a restart reads it again.
 const HOLD_MAX: Duration = Duration::from_secs(300);
 
-/// What becomes of a checkpoint on probation.
+/// What becomes of a checkpoint.
 #[derive(Debug)]
 pub(super) enum Verdict {
     Commit,
@@ -43,6 +44,10 @@ pub(super) struct Candidate<'a> {
     pub(super) plan: &'a JobPlan,
     /// Whether a request or a source waits for it.
     pub(super) is_awaited: bool,
+    /// The steps whose bad records are lost.
+    pub(super) watched: &'a [OperatorUid],
+    /// Then the other steps count too.
+    pub(super) is_on_probation: bool,
 }
 
 /// Judges the checkpoints of one master.
@@ -52,6 +57,9 @@ pub(super) struct RegressionWatch {
     shares_before: Option<BadShares>,
     /// The steps of the revision before. A master that began with a checkpoint of this run knows none.
     steps_before: Vec<v1::Operator>,
+    /// The counts of each step at the last checkpoint up to which most of its records were good. On a slow
+    /// stream, the bad records of many checkpoints add up from there.
+    shares_when_well: BadShares,
     hold: Option<Hold>,
 }
 
@@ -63,26 +71,33 @@ struct Hold {
 
 impl RegressionWatch {
     pub(super) fn judge(&mut self, candidate: &Candidate<'_>, now: Duration) -> Verdict {
-        let Candidate { manifest, last, plan, is_awaited } = *candidate;
+        let Candidate { manifest, last, plan, is_awaited, watched, is_on_probation } = *candidate;
         let shares = BadShares::of(manifest);
         let last_shares = last.map(BadShares::of).unwrap_or_default();
         let before = self.shares_before.get_or_insert_with(|| {
             self.steps_before = last.filter(|last| last.job != manifest.job).map(steps).unwrap_or_default();
+            self.shares_when_well = last_shares.clone();
             last_shares.clone()
         });
-        // SQL renumbers its steps, so a job in which any step used to reject many is never at fault.
-        if before.0.values().any(|share| share.bad >= BAD_MIN && share.bad > share.all / 4) {
-            return Verdict::Commit;
+        // SQL renumbers its steps, so a revision is not to blame if any step used to reject many.
+        let is_to_blame = is_on_probation
+            && !before.0.values().any(|share| share.bad >= BAD_MIN && share.bad > share.all() / 4);
+        for (step, share) in last_shares.since(&self.shares_when_well).0 {
+            if !share.is_mostly_bad() {
+                self.shares_when_well.0.insert(step.clone(), last_shares.0[&step]);
+            }
         }
-        let mut suspects = shares.since(before).0;
-        suspects.retain(|_, share| share.bad > share.all / 2);
-        if let Some(certain) = suspects.iter().find(|(_, share)| share.bad >= BAD_MIN) {
+        let mut certain = shares.since(&self.shares_when_well).0;
+        certain.retain(|_, share| share.bad >= BAD_MIN && share.is_mostly_bad());
+        if let Some(certain) = certain.iter().find(|(step, _)| is_to_blame || watched.contains(step)) {
             return Verdict::Fail(failure(certain));
         }
         // A savepoint commits nothing.
-        if manifest.kind == CheckpointKind::Savepoint {
+        if !is_to_blame || manifest.kind == CheckpointKind::Savepoint {
             return Verdict::Commit;
         }
+        let mut suspects = shares.since(before).0;
+        suspects.retain(|_, share| share.is_mostly_bad());
         let recent = shares.since(&last_shares);
         suspects.retain(|step, _| {
             recent.0[step].is_all_bad() && !is_unchanged(step, &steps(manifest), &self.steps_before)
@@ -91,7 +106,7 @@ impl RegressionWatch {
         let after = last.map_or(CheckpointId(0), |last| last.checkpoint);
         self.hold.take_if(|hold| hold.after != after);
         let hold = self.hold.get_or_insert(Hold { after, ends_at: now + HOLD_MAX });
-        let has_taken_rows = |sink| recent.0.get(sink).is_some_and(|share| share.all > share.bad);
+        let has_taken_rows = |sink| recent.0.get(sink).is_some_and(|share| share.all() > share.bad);
         if is_awaited || sinks_of_results(plan).into_iter().any(has_taken_rows) {
             hold.ends_at = hold.ends_at.min(now + AWAITED_HOLD_MAX);
         }
@@ -105,24 +120,37 @@ impl RegressionWatch {
     }
 }
 
-fn failure((operator, Share { bad, all }): (&OperatorUid, &Share)) -> Rejection {
+fn failure((operator, share): (&OperatorUid, &Share)) -> Rejection {
     let sentence = format!(
-        "{bad} of its {all} records in this revision are bad: `weir dlq list` with this run's id shows why, \
-         and dead-letters.budget.share allows it"
+        "'{operator}' rejected {} of its last {} records: `weir dlq list` with this run's id shows why. \
+         Correct the job and apply it, or run it from its last checkpoint: it reads the records since then \
+         again. {TO_GO_ON}",
+        share.bad,
+        share.all()
     );
     Rejection { operator: operator.clone(), sentence }
 }
 
-/// The bad records of an operator, and all its records.
+/// The records of an operator.
 #[derive(Clone, Copy, Default)]
 struct Share {
     bad: u64,
-    all: u64,
+    received: u64,
+    emitted: u64,
 }
 
 impl Share {
+    /// A source receives nothing, and a window rejects results long after it has received their rows.
+    fn all(self) -> u64 {
+        self.received.max(self.emitted.saturating_add(self.bad))
+    }
+
+    fn is_mostly_bad(self) -> bool {
+        self.bad > self.all() / 2
+    }
+
     fn is_all_bad(self) -> bool {
-        self.bad > 0 && self.bad >= self.all
+        self.bad > 0 && self.bad >= self.all()
     }
 }
 
@@ -136,10 +164,7 @@ impl BadShares {
             let sum = |name: &str| {
                 total(operator.subtasks.iter().filter_map(|subtask| subtask.counters.get(name).copied()))
             };
-            let is_source = operator.subtasks.iter().any(|subtask| !subtask.splits.is_empty());
-            let bad = sum("bad-records");
-            let all = if is_source { sum("records-out").saturating_add(bad) } else { sum(RECORDS_IN) };
-            Share { bad, all }
+            Share { bad: sum("bad-records"), received: sum(RECORDS_IN), emitted: sum("records-out") }
         };
         BadShares(manifest.operators.iter().map(|operator| (operator.uid.clone(), share(operator))).collect())
     }
@@ -148,8 +173,9 @@ impl BadShares {
         let growth = |(operator, share): (&OperatorUid, &Share)| {
             let earlier = earlier.0.get(operator).copied().unwrap_or_default();
             let bad = share.bad.saturating_sub(earlier.bad);
-            let all = share.all.saturating_sub(earlier.all);
-            (operator.clone(), Share { bad, all })
+            let received = share.received.saturating_sub(earlier.received);
+            let emitted = share.emitted.saturating_sub(earlier.emitted);
+            (operator.clone(), Share { bad, received, emitted })
         };
         BadShares(self.0.iter().map(growth).collect())
     }

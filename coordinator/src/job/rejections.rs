@@ -1,51 +1,51 @@
-//! Finds a source or sink that rejects everything while nothing takes its dead letters. Such a job is
-//! misconfigured, and would otherwise finish, or run for ever, without output. Pure.
+//! Finds the operators whose bad records are lost, and judges those whose input has ended. `regression.rs`
+//! judges the checkpoints of a stream. Pure.
 //!
-//! Only the sum over all subtasks counts, since one of them may have a single bad file. An operator that has
-//! ever passed a row on is never at fault, also not after a restore.
+//! A source or sink that has rejected everything is misconfigured. Only the sum over all subtasks counts,
+//! since one of them may have a single bad file.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use weir_connector_api::Registry;
-use weir_core::{OperatorUid, VertexId};
+use weir_core::{OperatorUid, Value, VertexId};
+use weir_graph::geofence::FENCES_CHECK;
 use weir_graph::plan::PlannedRole;
-use weir_graph::rules::rule_sources;
-use weir_graph::{JobPlan, OutputTag, Target};
+use weir_graph::rules::{RULES_CHECK, rule_sources};
+use weir_graph::{JobPlan, OutputTag, PlannedOperator, Target};
 use weir_proto::v1::OperatorMetrics;
 
 use super::counters;
 use super::record::{JobRecord, drops_bad_records};
-use super::state::{TaskKey, TaskState};
+use super::state::TaskState;
 
-/// So many records at the start of an unbounded input must be bad.
-const UNBOUNDED_BAD_MIN: u64 = 1000;
-/// How long the other subtasks then have to come up with a good record. Readers also emit the bad records of
-/// a chunk before its rows.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// An error budget above this share allows most records to be bad.
+const MOST_PERCENT: f64 = 50.0;
 /// It takes the event time of a source's records, and so is part of reading them.
 const WATERMARK: &str = "watermark";
+
+/// The remedies for a job that is right as it is.
+pub(super) const TO_GO_ON: &str = "To go on all the same, keep the records with 'dead_letters' (in SQL, \
+                                   'dead-letters.table'), or drop them with \
+                                   -D dead-letters.budget.share=100%";
 
 /// Watches the operators of one attempt.
 #[derive(Debug, Default)]
 pub(super) struct RejectionWatch {
     watched: Vec<WatchedOperator>,
-    /// When each running task has last reported its counters.
-    reported_at: BTreeMap<TaskKey, Duration>,
+    /// Those that stop a stream when most of their records are bad.
+    pub(super) of_stream: Vec<OperatorUid>,
 }
 
+/// A source or sink whose input ends.
 #[derive(Debug)]
 struct WatchedOperator {
     vertex: VertexId,
     /// Its place in the chain.
     index: usize,
     role: PlannedRole,
-    is_bounded: bool,
-    /// Since when it has rejected enough of an unbounded input.
-    suspected_at: Option<Duration>,
 }
 
-/// An operator that has rejected everything.
+/// An operator that has rejected too many records.
 #[derive(Debug)]
 pub(super) struct Rejection {
     pub(super) operator: OperatorUid,
@@ -61,7 +61,7 @@ struct Upstream {
 }
 
 impl RejectionWatch {
-    /// Watches the sources and sinks whose bad records are dropped, unless the user has allowed that.
+    /// Watches the operators whose bad records are dropped, unless the user has allowed that.
     pub(super) fn new(plan: &JobPlan, registry: &Registry) -> Self {
         let mut watch = RejectionWatch::default();
         if plan.options.budget.is_some_and(|budget| budget.percent >= 100.0) {
@@ -70,14 +70,16 @@ impl RejectionWatch {
         // A wrong rule must not end the job, and a job does not wait for the end of its rules.
         let of_rules = rule_sources(plan);
         let mut upstream: BTreeMap<(VertexId, usize), Upstream> = BTreeMap::new();
+        let mut is_stream = false;
         for vertex in plan.vertices.iter().filter(|vertex| !of_rules.contains(&vertex.id)) {
             for (index, operator) in vertex.operators.iter().enumerate() {
                 let mut own = upstream.remove(&(vertex.id, index)).unwrap_or_default();
-                let mut is_watched = operator.role != PlannedRole::Operator || operator.kind == WATERMARK;
+                let mut is_watched = ![RULES_CHECK, FENCES_CHECK].contains(&operator.kind.as_str());
                 if operator.role == PlannedRole::Source
                     && let Some(source) = registry.describe_source(&operator.kind, &operator.settings)
                 {
                     own.is_unbounded = !source.is_bounded;
+                    is_stream |= own.is_unbounded;
                     is_watched = !source.ignores_parse_errors;
                 }
                 for route in &operator.routes {
@@ -90,61 +92,52 @@ impl RejectionWatch {
                     next.has_dead_letters |= own.has_dead_letters || route.output == OutputTag::DeadLetter;
                 }
                 // The sink of dead letters may get a single one in a job that is well.
-                if is_watched && drops_bad_records(operator) && !own.has_dead_letters {
-                    let (vertex, role, is_bounded) = (vertex.id, operator.role, !own.is_unbounded);
-                    let watched = WatchedOperator { vertex, index, role, is_bounded, suspected_at: None };
-                    watch.watched.push(watched);
+                if !is_watched || !drops_bad_records(operator) || own.has_dead_letters {
+                    continue;
+                }
+                if !is_paced(operator) {
+                    watch.of_stream.push(operator.uid.clone());
+                }
+                let is_connector = operator.role != PlannedRole::Operator || operator.kind == WATERMARK;
+                if is_connector && !own.is_unbounded {
+                    watch.watched.push(WatchedOperator { vertex: vertex.id, index, role: operator.role });
                 }
             }
+        }
+        if !is_stream || plan.options.budget.is_some_and(|budget| budget.percent > MOST_PERCENT) {
+            watch.of_stream.clear();
         }
         watch
     }
 
-    /// A running task has reported its counters.
-    pub(super) fn reported(&mut self, task: TaskKey, now: Duration) {
-        self.reported_at.insert(task, now);
-    }
-
-    /// The first operator that has rejected all of a bounded input, or the start of an unbounded one.
-    pub(super) fn judge(&mut self, record: &JobRecord, now: Duration) -> Option<Rejection> {
-        self.watched.iter_mut().find_map(|watched| watched.judge(record, &self.reported_at, now))
+    /// The first operator that has rejected all of a bounded input.
+    pub(super) fn judge(&self, record: &JobRecord) -> Option<Rejection> {
+        self.watched.iter().find_map(|watched| watched.judge(record))
     }
 }
 
+/// Such a source reports the bad records of a chunk long before its rows, so their share means nothing.
+fn is_paced(operator: &PlannedOperator) -> bool {
+    let mut paces = ["rate", "pace"].into_iter().filter_map(|name| operator.settings.get(name));
+    operator.role == PlannedRole::Source
+        && paces.any(|pace| *pace != Value::Integer(0) && *pace != "0".into())
+}
+
 impl WatchedOperator {
-    fn judge(
-        &mut self,
-        record: &JobRecord,
-        reported_at: &BTreeMap<TaskKey, Duration>,
-        now: Duration,
-    ) -> Option<Rejection> {
-        let suspected_at = self.suspected_at.take();
+    fn judge(&self, record: &JobRecord) -> Option<Rejection> {
         let (vertex, index) = (self.vertex, self.index);
-        let subtasks = || record.tasks_of(vertex).filter_map(|(_, _, metrics)| metrics.operators.get(index));
-        if !subtasks().any(|subtask| subtask.has_rejected_all) {
+        if record.tasks_of(vertex).any(|(_, state, _)| state != TaskState::Finished) {
             return None;
         }
-        let sum = Some(counters::sum_operator(subtasks())).filter(|sum| sum.has_rejected_all)?;
-        let mut open = record.tasks_of(vertex).filter(|(_, state, _)| *state != TaskState::Finished);
-        let is_certain = if self.is_bounded {
-            open.next().is_none()
-        } else {
-            // Not the restored count: the user may have corrected the job since.
-            if counters::total(sum.bad_reasons.iter().map(|reason| reason.count)) < UNBOUNDED_BAD_MIN {
-                return None;
-            }
-            let due = *self.suspected_at.insert(suspected_at.unwrap_or(now)) + PATIENCE;
-            open.all(|(task, ..)| reported_at.get(&task).is_some_and(|at| *at >= due))
-        };
-        is_certain
-            .then(|| Rejection { operator: sum.operator.as_str().into(), sentence: self.sentence(&sum) })
+        let subtasks = record.tasks_of(vertex).filter_map(|(_, _, metrics)| metrics.operators.get(index));
+        let sum = Some(counters::sum_operator(subtasks)).filter(|sum| sum.has_rejected_all)?;
+        Some(Rejection { operator: sum.operator.as_str().into(), sentence: self.sentence(&sum) })
     }
 
     fn sentence(&self, sum: &OperatorMetrics) -> String {
-        let records = match (self.is_bounded, sum.bad_records) {
-            (true, 1) => "its only record".to_owned(),
-            (true, count) => format!("all its {count} records"),
-            (false, count) => format!("all its {count} records so far"),
+        let records = match sum.bad_records {
+            1 => "its only record".to_owned(),
+            count => format!("all its {count} records"),
         };
         let first = sum.bad_reasons.first();
         let first =
@@ -155,9 +148,7 @@ impl WatchedOperator {
             PlannedRole::Sink => "the settings of the sink",
         };
         format!(
-            "'{}' rejected {records}{}. Check {settings}. To go on all the same, keep the records with \
-             'dead_letters' (in SQL, 'dead-letters.table'), or drop them with \
-             -D dead-letters.budget.share=100%",
+            "'{}' rejected {records}{}. Check {settings}. {TO_GO_ON}",
             sum.operator,
             first.unwrap_or_default()
         )

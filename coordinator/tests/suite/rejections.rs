@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use crate::support::*;
-use weir_core::Value;
-use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};
 
 const SOURCE: usize = 0;
@@ -33,13 +31,6 @@ fn counts(operator: usize, (good, bad): (u64, u64)) -> v1::TaskMetrics {
     metrics
 }
 
-fn unbounded() -> v1::JobGraph {
-    let mut graph = job(2, 2);
-    let settings = ["splits", "found"].map(|name| (name.to_owned(), Value::Integer(2)));
-    graph.operators[0].settings = Some(weir_proto::convert::map_to_struct(&settings.into()));
-    graph
-}
-
 impl Running {
     async fn start(graph: v1::JobGraph) -> Running {
         let dir = tempfile::tempdir().expect("a directory");
@@ -49,27 +40,6 @@ impl Running {
         let deploy = worker.run_alone().await;
         served.until_state(&id, JobState::Running, |_| {}).await;
         Running { served, worker, deploy, id, _dir: dir }
-    }
-
-    /// Reports the counters of one task, lets `pause` pass after they are judged, and returns the failure.
-    async fn report(&mut self, task: usize, mut metrics: v1::TaskMetrics, pause: u64) -> Option<v1::Failure> {
-        let busy =
-            |details: &v1::JobDetails| details.vertices[0].metrics.as_ref().map_or(0, |sum| sum.busy_ms);
-        // The second report is seen only when the first has been judged.
-        for _ in 0..2 {
-            let before = busy(&self.served.details(&self.id).await);
-            metrics.busy_ms = before + 1;
-            let tasks = vec![v1::TaskReport {
-                token: self.deploy.token.clone(),
-                task: Some(self.deploy.tasks[task]),
-                metrics: Some(metrics.clone()),
-                ..v1::TaskReport::default()
-            }];
-            self.worker.send(Report::Heartbeat(v1::Heartbeat { tasks, ..v1::Heartbeat::default() })).await;
-            self.served.until(&self.id, |details| busy(details) > before, |_| {}).await;
-        }
-        self.served.clock.advance(Duration::from_secs(pause));
-        self.served.details(&self.id).await.failure
     }
 
     /// The tasks finish with these counters. Returns the job when it has finished or is failing.
@@ -118,37 +88,4 @@ async fn job_that_is_stopped_has_not_rejected_all_its_input() {
     job.served.client.stop_job(request).await.expect("it stops");
     let ended = job.finish([counts(SOURCE, (0, 3)), counts(SOURCE, (0, 3))]).await;
     assert_eq!(ended.summary.expect("a summary").state(), JobState::Finished);
-}
-
-#[tokio::test]
-async fn unbounded_job_fails_at_a_thousand_when_all_subtasks_have_had_time() {
-    let mut job = Running::start(unbounded()).await;
-    let restored = |count| {
-        let mut metrics = counts(SOURCE, (0, count));
-        metrics.operators[SOURCE].bad_records += 5000;
-        metrics
-    };
-    for (task, metrics, pause) in [
-        (0, restored(999), 3),
-        (0, restored(999), 0),
-        (1, counts(SOURCE, (0, 0)), 0),
-        (1, counts(SOURCE, (0, 1)), 3),
-        (1, counts(SOURCE, (0, 1)), 0),
-    ] {
-        assert_eq!(job.report(task, metrics, pause).await, None);
-    }
-    let failure = job.report(0, restored(999), 0).await.expect("it fails");
-    assert_eq!((failure.code.as_str(), failure.domain.as_str()), ("all-records-rejected", "user"));
-    job.served.kill();
-}
-
-#[tokio::test]
-async fn good_record_that_comes_late_saves_a_job_and_a_bounded_one_reads_to_its_end() {
-    for (graph, good) in [(unbounded(), 1), (job(2, 2), 0)] {
-        let mut job = Running::start(graph).await;
-        for (task, of, pause) in [(0, (0, 5000), 3), (0, (0, 5000), 0), (1, (good, 0), 0)] {
-            assert_eq!(job.report(task, counts(SOURCE, of), pause).await, None);
-        }
-        job.served.kill();
-    }
 }

@@ -18,6 +18,33 @@ const COUNTED_BYTES_MIN: u64 = 16 << 10;
 /// An unfinished file of this age has no writer any more.
 const UNFINISHED_AGE_MS: i64 = 86_400_000;
 
+/// What a segment holds. Each class has its own bound, so that a flood of one displaces no other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LetterClass {
+    /// Bad records that the job may drop, or at which it has failed. The oldest are deleted.
+    Expendable,
+    /// Bad records that a stream has passed although nobody has allowed their loss. None is deleted.
+    Needed,
+}
+
+impl LetterClass {
+    /// The first id of a series of segments. Its top bits tell the class, and never change by counting up.
+    pub fn first_id(self, random: u64) -> u64 {
+        let top_bits: u64 = match self {
+            LetterClass::Expendable => 0b00,
+            LetterClass::Needed => 0b10,
+        };
+        (top_bits << 62) | (random >> 3)
+    }
+
+    fn of(segment: &LetterSegment) -> LetterClass {
+        match segment.id >> 62 {
+            0b10 => LetterClass::Needed,
+            _ => LetterClass::Expendable,
+        }
+    }
+}
+
 /// The longest whole version of each segment that has not expired, with the time of its write.
 fn current(listed: &[ListedObject], now_unix_ms: i64) -> Vec<(LetterSegment, i64)> {
     let whole = listed.iter().filter_map(|object| {
@@ -51,16 +78,25 @@ pub async fn read(store: &dyn CheckpointStore, mut segment: LetterSegment) -> Re
     }
 }
 
-/// Deletes the segments of a job that are replaced, torn or expired, and the oldest beyond `bytes_max`.
-pub async fn trim(store: &dyn CheckpointStore, job: JobId, bytes_max: u64, now_unix_ms: i64) -> Result<()> {
-    let listed = store.list(&layout::letters_prefix(job)).await?;
+/// Deletes the segments of a class that are replaced, torn or expired, and the oldest beyond `bytes_max`
+/// unless they are needed. Returns the bytes that counted against that bound.
+pub async fn trim(
+    store: &dyn CheckpointStore,
+    job: JobId,
+    class: LetterClass,
+    bytes_max: u64,
+    now_unix_ms: i64,
+) -> Result<u64> {
+    let mut listed = store.list(&layout::letters_prefix(job)).await?;
+    listed
+        .retain(|object| LetterSegment::parse(&object.path).is_some_and(|of| LetterClass::of(&of) == class));
     let mut segments = current(&listed, now_unix_ms);
     // By their last write: one that began long ago may have the newest letter.
     segments.sort_by_key(|(_, written_unix_ms)| *written_unix_ms);
     let (mut kept, mut bytes) = (std::collections::BTreeSet::new(), 0);
     for (segment, _) in segments.into_iter().rev() {
         bytes += segment.length.max(COUNTED_BYTES_MIN);
-        if bytes <= bytes_max || kept.is_empty() {
+        if bytes <= bytes_max || kept.is_empty() || class == LetterClass::Needed {
             kept.insert(segment);
         }
     }
@@ -69,7 +105,7 @@ pub async fn trim(store: &dyn CheckpointStore, job: JobId, bytes_max: u64, now_u
             store.delete(&object.path).await?;
         }
     }
-    Ok(())
+    Ok(bytes)
 }
 
 /// Deletes the expired segments of all jobs, also of those that no coordinator knows.
@@ -107,7 +143,7 @@ mod tests {
         let (short, long) = (put(&store, JOB, 1, 9).await, put(&store, JOB, 1, 10).await);
         store.damage(&put(&store, JOB, 1, 20).await.path(), Some(Bytes::from_static(b"torn")));
         assert_eq!(list(&store, JOB, 0).await.expect("listed"), [long]);
-        trim(&store, JOB, 1 << 20, 0).await.expect("trimmed");
+        trim(&store, JOB, LetterClass::Expendable, 1 << 20, 0).await.expect("trimmed");
         let name = "dead-letters/00000000000000000000000000000001/100-0000000000000001-10.jsonl";
         assert_eq!(paths(&store).await, [name]);
         assert_eq!(read(&store, short).await.expect("read").len(), 10);
@@ -119,7 +155,7 @@ mod tests {
         let oldest = put(&store, JOB, 1, 1).await;
         let kept = [put(&store, JOB, 2, 1).await, put(&store, JOB, 3, 20_000).await];
         let other = put(&store, JobId(2), 1, 50_000).await;
-        trim(&store, JOB, 40_000, 0).await.expect("trimmed");
+        trim(&store, JOB, LetterClass::Expendable, 40_000, 0).await.expect("trimmed");
         assert_eq!(paths(&store).await, [kept[0].path(), kept[1].path(), other.path()]);
         assert!(read(&store, oldest).await.expect("read").is_empty());
     }

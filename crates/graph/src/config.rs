@@ -23,7 +23,7 @@ mod ttl;
 pub use budget::{BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
 pub use keep_steps::KEEP_STEPS;
-pub use letters::{FAIL_ON_FIRST, LetterOptions, costs_data};
+pub use letters::{FAIL_ON_FIRST, KEPT_BYTES_MAX, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
 pub use rewind::{REWIND_WATERMARK, asks_for_rewind, latest_plausible_watermark};
 pub(crate) use ttl::TtlOptions;

@@ -449,3 +449,66 @@ operators:
         |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
     assert!(files_below(Path::new(&work.path("out"))).iter().all(|path| is_hidden(path)));
 }
+
+/// Copies the files that appear beside the input.
+const STREAM: &str = r#"
+name: trucks
+parameters: {input: null, output: null, type: BIGINT}
+config: {execution.checkpointing.interval: 100 ms}
+operators:
+  - uid: in
+    kind: file_source
+    path: "${input}*"
+    watch: 100 ms
+    format: json
+    schema: [n BIGINT, "ms ${type}"]
+  - {uid: numbers, kind: project, input: in, columns: [n]}
+  - {uid: out, kind: file_sink, input: numbers, path: "${output}", format: json}
+"#;
+
+impl Workspace {
+    fn apply_to(&self, cluster: &Cluster, more: &[(&str, &str)]) {
+        let definitions = self.definitions();
+        let own = definitions.each_ref().map(|(name, value)| (*name, value.as_str()));
+        let apply = cluster.client(&["apply", "-f", &self.path("job.yaml")]);
+        succeed(defining(apply, &[&own[..], more].concat()));
+    }
+
+    fn add_input(&self, lines: &str) {
+        std::fs::write(self.path("next"), lines).expect("written");
+        std::fs::rename(self.path("next"), self.path("input.jsonl2")).expect("renamed");
+    }
+
+    fn published_rows(&self) -> usize {
+        let is_shown =
+            |path: &Path| path.file_name().is_some_and(|name| !name.to_string_lossy().starts_with('.'));
+        let files = files_below(Path::new(&self.path("out"))).into_iter().filter(|path| is_shown(path));
+        files.map(|path| std::fs::read_to_string(path).expect("a file").lines().count()).sum()
+    }
+}
+
+#[test]
+fn stream_stops_before_it_passes_a_changed_column_and_its_correction_reads_all() {
+    let (work, cluster) = (Workspace::new(STREAM, 10), Cluster::start(1, 1));
+    work.apply_to(&cluster, &[]);
+    eventually("one bad record is passed", || work.published_rows() == 9);
+    work.add_input(&"{\"n\":1,\"ms\":\"soon\"}\n".repeat(50));
+    let info = cluster.wait_for("trucks", "all-records-rejected");
+    assert!(info.contains("'in' rejected 50 of its last 50 records"), "{info}");
+    cluster.wait_for("trucks", "FAILED");
+    work.apply_to(&cluster, &[("type", "STRING")]);
+    eventually("all rows arrive", || work.published_rows() == 59);
+}
+
+#[test]
+fn stream_stops_when_its_letters_are_full_and_goes_on_with_a_larger_bound() {
+    let (work, cluster) = (Workspace::new(STREAM, 1), Cluster::start(1, 1));
+    work.apply_to(&cluster, &[("dead-letters.keep.max-bytes", "1048576")]);
+    eventually("the first row arrives", || work.published_rows() == 1);
+    let third_is_bad = format!("{}{}\n", "{\"n\":1}\n".repeat(2), "x".repeat(40_000));
+    work.add_input(&third_is_bad.repeat(50));
+    cluster.wait_for("trucks", "dead-letters-full");
+    cluster.wait_for("trucks", "FAILED");
+    work.apply_to(&cluster, &[]);
+    eventually("all good rows arrive", || work.published_rows() == 101);
+}

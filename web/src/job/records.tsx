@@ -62,8 +62,8 @@ function Letters({ job }: { job: Job }): JSX.Element {
 }
 
 function Untaken({ job }: { job: Job }): JSX.Element {
-  const [enabled, size, age] = ["enabled", "max-bytes", "max-age"].map((key) => job.config[`dead-letters.keep.${key}`]);
-  const fate = /^true$/i.test(enabled) ? `The checkpoint store keeps up to ${bytes(Number(size))} of them for ${age}.` : "They are not kept.";
+  const [enabled, size] = ["enabled", "max-bytes"].map((key) => job.config[`dead-letters.keep.${key}`]);
+  const fate = /^true$/i.test(enabled) ? `The checkpoint store keeps up to ${bytes(Number(size))} of them.` : "They are not kept.";
   return <div class="notice warning">No sink takes {plural(job.dropped_records, "bad record")} of this job. {fate} Give it <code>dead_letters</code> to keep all.</div>;
 }
 

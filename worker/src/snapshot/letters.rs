@@ -1,9 +1,9 @@
 //! Keeps the dead letters that no sink takes in the job's checkpoint store. The tasks of an attempt on one
-//! worker share a keeper.
+//! worker share a keeper for each class of letters.
 //!
 //! Letters are stored within seconds, before a task answers a checkpoint, and before it reports its end. They
 //! are no state: those that lead up to a failure stay, and a restart may write some again. A store that does
-//! not take them never fails a task.
+//! not take them fails a task only when needed letters have filled their bound.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use weir_checkpoint::layout::LetterSegment;
+use weir_checkpoint::letters::LetterClass;
 use weir_checkpoint::{CheckpointError, CheckpointStore, letters};
 use weir_connector_api::BadRecord;
 use weir_connector_api::dead_letter::Sender;
@@ -28,6 +30,8 @@ use super::CheckpointStores;
 const SEGMENT_BYTES: usize = 128 << 10;
 /// A segment expires with its first letter, so it takes letters only for this part of their age.
 const AGE_PARTS: u32 = 100;
+/// Every segment has an expiry in its name. That of needed letters is never reached.
+const NEEDED_AGE: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// Of a longer record only the beginning is kept.
 const RECORD_BYTES_MAX: usize = 256 << 10;
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
@@ -44,9 +48,40 @@ pub const STORE_WAIT: Duration = Duration::from_secs(10);
 /// The same for a task that has not finished, whose job may want to restart.
 pub const RESTART_WAIT: Duration = Duration::from_secs(2);
 
-/// Keeps letters.
+/// The keepers of an attempt.
+#[derive(Clone)]
+pub struct LetterKeepers {
+    /// Of [`LetterClass::Expendable`].
+    pub expendable: Arc<LetterKeeper>,
+    /// Of [`LetterClass::Needed`].
+    pub needed: Arc<LetterKeeper>,
+}
+
+impl LetterKeepers {
+    /// `keeper` makes that of a class.
+    pub fn new(keeper: impl Fn(LetterClass) -> Arc<LetterKeeper>) -> Self {
+        LetterKeepers { expendable: keeper(LetterClass::Expendable), needed: keeper(LetterClass::Needed) }
+    }
+
+    fn all(&self) -> [&Arc<LetterKeeper>; 2] {
+        [&self.expendable, &self.needed]
+    }
+
+    /// Stores the letters so far, before a checkpoint passes their records.
+    pub async fn flush(&self) {
+        join_all(self.all().map(|keeper| keeper.flush())).await;
+    }
+
+    /// A task has ended, and its process may end next: stores the letters so far, and applies the bounds.
+    pub async fn settle(&self, wait_max: Duration) {
+        join_all(self.all().map(|keeper| keeper.settle(wait_max))).await;
+    }
+}
+
+/// Keeps the letters of one class.
 pub struct LetterKeeper {
     job: JobId,
+    class: LetterClass,
     options: LetterOptions,
     store: Arc<dyn CheckpointStore>,
     stores: CheckpointStores,
@@ -65,7 +100,8 @@ struct Buffer {
     segments: BTreeMap<u64, Segment>,
     /// When the period of the allowance ends, monotonic.
     renewed_at: Duration,
-    /// Bytes that were taken in this period, or that were waiting when it began.
+    /// Bytes that were taken in this period, or that were waiting when it began. Needed letters have no
+    /// periods: all count, also those of other workers that the last listing has shown.
     spent_bytes: u64,
     has_timer: bool,
 }
@@ -86,26 +122,31 @@ impl Buffer {
 impl LetterKeeper {
     /// A keeper that writes to `store` on the `control` threads. `stores` draws its names.
     pub fn new(
-        (job, options): (JobId, LetterOptions),
+        (job, mut options): (JobId, LetterOptions),
+        class: LetterClass,
         (store, stores): (Arc<dyn CheckpointStore>, CheckpointStores),
         clock: Arc<dyn Clock>,
         control: Handle,
     ) -> Arc<Self> {
+        if class == LetterClass::Needed {
+            options.age_max = NEEDED_AGE;
+        }
         let (buffer, writing, expiry) = Default::default();
-        Arc::new(LetterKeeper { job, options, store, stores, clock, control, buffer, writing, expiry })
+        Arc::new(LetterKeeper { job, class, options, store, stores, clock, control, buffer, writing, expiry })
     }
 
-    /// Takes bad records, as far as the allowance goes. It never waits for the store.
-    pub fn keep(self: &Arc<Self>, sender: &Sender, mut bad: Vec<BadRecord>) {
+    /// Takes bad records, as far as the allowance goes, and returns whether it took all. It never waits for
+    /// the store.
+    pub fn keep(self: &Arc<Self>, sender: &Sender, mut bad: Vec<BadRecord>) -> bool {
         let (now, wall_us) = (self.clock.monotonic(), self.clock.wall_unix_us());
         let mut buffer = self.buffer.lock();
-        if now >= buffer.renewed_at {
+        if now >= buffer.renewed_at && self.class != LetterClass::Needed {
             buffer.spent_bytes = buffer.waiting_bytes() as u64;
             buffer.renewed_at = now + ALLOWANCE_PERIOD;
         }
         for chunk in bad.chunks_mut(CHUNK_LETTERS) {
             if buffer.spent_bytes >= self.options.bytes_max {
-                break;
+                return false;
             }
             chunk.iter_mut().for_each(shorten);
             let (rows, mut lines) = (sender.letters(chunk, wall_us), Vec::new());
@@ -118,12 +159,13 @@ impl LetterKeeper {
                 self.control.spawn(write_later(Arc::downgrade(self), Arc::clone(&self.clock)));
             }
         }
+        true
     }
 
     fn open_segment<'b>(&self, buffer: &'b mut Buffer, now: Duration, wall_us: i64) -> &'b mut Segment {
         let id = match buffer.segments.last_key_value() {
             Some((id, last)) => id + u64::from(last.lines.len() >= SEGMENT_BYTES || now >= last.closes_at),
-            None => self.stores.random().next_u64() >> 1,
+            None => self.class.first_id(self.stores.random().next_u64()),
         };
         buffer.segments.entry(id).or_insert_with(|| Segment {
             expires_unix_ms: wall_us / 1000 + self.options.age_max.as_millis() as i64,
@@ -133,16 +175,14 @@ impl LetterKeeper {
         })
     }
 
-    /// Stores the letters so far, before a checkpoint passes their records.
-    pub async fn flush(self: &Arc<Self>) {
+    async fn flush(self: &Arc<Self>) {
         if self.buffer.lock().waiting_bytes() > 0 {
             let keeper = Arc::clone(self);
             self.wait_for(async move { keeper.write().await }, STORE_WAIT).await;
         }
     }
 
-    /// A task has ended, and its process may end next: stores the letters so far, and applies the bounds.
-    pub async fn settle(self: &Arc<Self>, wait_max: Duration) {
+    async fn settle(self: &Arc<Self>, wait_max: Duration) {
         if !self.buffer.lock().segments.is_empty() {
             let keeper = Arc::clone(self);
             self.wait_for(async move { keeper.write_and_trim().await }, wait_max).await;
@@ -187,7 +227,13 @@ impl LetterKeeper {
     async fn write_and_trim(&self) {
         self.write().await;
         let (store, now_unix_ms) = (self.store.as_ref(), self.clock.wall_unix_us() / 1000);
-        let trimmed = letters::trim(store, self.job, self.options.bytes_max, now_unix_ms).await;
+        let trimmed = letters::trim(store, self.job, self.class, self.options.bytes_max, now_unix_ms).await;
+        if self.class == LetterClass::Needed
+            && let Ok(stored_bytes) = &trimmed
+        {
+            let mut buffer = self.buffer.lock();
+            buffer.spent_bytes = stored_bytes + buffer.waiting_bytes() as u64;
+        }
         let expired = self.expiry.get_or_try_init(|| letters::expire(store, now_unix_ms)).await;
         if let Err(error) = trimmed.and(expired) {
             self.warn("old dead letters could not be deleted", &error);
@@ -233,7 +279,7 @@ mod tests {
     const BYTES_MAX: u64 = 1 << 20;
 
     /// A keeper of a directory, or else of memory.
-    fn keeper(directory: Option<&str>) -> (Arc<LetterKeeper>, FakeClock) {
+    fn keeper(class: LetterClass, directory: Option<&str>) -> (Arc<LetterKeeper>, FakeClock) {
         let fake = FakeClock::default();
         let clock: Arc<dyn Clock> = Arc::new(fake.clone());
         let stores =
@@ -243,12 +289,12 @@ mod tests {
             None => Arc::new(MemoryCheckpoints::with_clock(Arc::clone(&clock))),
         };
         let options = LetterOptions { bytes_max: BYTES_MAX, ..LetterOptions::default() };
-        (LetterKeeper::new((JobId(1), options), (store, stores), clock, Handle::current()), fake)
+        (LetterKeeper::new((JobId(1), options), class, (store, stores), clock, Handle::current()), fake)
     }
 
-    fn keep(keeper: &Arc<LetterKeeper>, original: &str, count: usize) {
+    fn keep(keeper: &Arc<LetterKeeper>, original: &str, count: usize) -> bool {
         let record = BadRecord::of_row(("bad-record-json", "no".to_owned()), Some(original.as_bytes()), None);
-        keeper.keep(&Sender::new("job", "in", []), vec![record; count]);
+        keeper.keep(&Sender::new("job", "in", []), vec![record; count])
     }
 
     /// All objects of the store.
@@ -263,7 +309,7 @@ mod tests {
 
     #[tokio::test]
     async fn trickle_fills_one_object_without_any_checkpoint() {
-        let (keeper, clock) = keeper(None);
+        let (keeper, clock) = keeper(LetterClass::Expendable, None);
         for count in 1..=5 {
             keep(&keeper, "one\nrecord", 1);
             while keeper.buffer.lock().has_timer {
@@ -276,7 +322,7 @@ mod tests {
 
     #[tokio::test]
     async fn flood_stays_within_the_bound_and_later_letters_displace_it() {
-        let (keeper, clock) = keeper(None);
+        let (keeper, clock) = keeper(LetterClass::Expendable, None);
         keep(&keeper, &"flood".repeat(200), 5000);
         assert!(keeper.buffer.lock().waiting_bytes() < BYTES_MAX as usize + SEGMENT_BYTES);
         keeper.flush().await;
@@ -290,9 +336,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn needed_letters_neither_expire_nor_make_room_for_more() {
+        let (keeper, clock) = keeper(LetterClass::Needed, None);
+        assert!(keep(&keeper, "first", 1));
+        keeper.flush().await;
+        clock.advance(2 * LetterOptions::default().age_max);
+        assert!(!keep(&keeper, &"flood".repeat(200), 5000));
+        keeper.settle(STORE_WAIT).await;
+        clock.advance(ALLOWANCE_PERIOD);
+        assert!(!keep(&keeper, "last", 1));
+        assert_eq!(stored(&keeper).await.concat().matches("first").count(), 1);
+    }
+
+    #[tokio::test]
     async fn letters_wait_for_a_store_that_refuses_them() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (keeper, _) = keeper(directory.path().to_str());
+        let (keeper, _) = keeper(LetterClass::Expendable, directory.path().to_str());
         let obstacle = directory.path().join("dead-letters");
         std::fs::write(&obstacle, "").expect("written");
         keep(&keeper, "first", 1);

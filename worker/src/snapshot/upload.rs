@@ -27,7 +27,7 @@ use weir_proto::v1;
 
 use super::copies::{CopiedStore, LocalCopies, RestoredBytes};
 use super::encode::of_store;
-use super::letters::LetterKeeper;
+use super::letters::{LetterKeeper, LetterKeepers};
 use super::lost_objects::{CHECK_INTERVAL, StoreListings};
 use super::objects::{FullObject, StateObjects};
 use super::pieces::{EncodedTask, encode_all, section_at};
@@ -78,7 +78,7 @@ pub struct Checkpointing {
     cancel: CancellationToken,
     cpu_share: Option<Arc<CpuShare>>,
     plans: Arc<OperatorHashes>,
-    letters: Option<Arc<LetterKeeper>>,
+    letters: Option<LetterKeepers>,
     /// Held while a checkpoint of the task is uploaded, so that the next one can build on it.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the task takes no further checkpoint.
@@ -222,13 +222,15 @@ impl Checkpointing {
     /// The same, whose store also keeps dead letters if the job wants that.
     pub fn with_letters(self, options: &LetterOptions, control: tokio::runtime::Handle) -> Self {
         let Inner { job, store, stores, clock, .. } = &*self.inner;
-        let stores = (Arc::clone(store), stores.clone());
-        let keeper = LetterKeeper::new((*job, options.clone()), stores, Arc::clone(clock), control);
-        Checkpointing { letters: options.are_kept.then_some(keeper), ..self }
+        let keepers = LetterKeepers::new(|class| {
+            let stores = (Arc::clone(store), stores.clone());
+            LetterKeeper::new((*job, options.clone()), class, stores, Arc::clone(clock), control.clone())
+        });
+        Checkpointing { letters: options.are_kept.then_some(keepers), ..self }
     }
 
     /// Takes the dead letters that no sink does.
-    pub fn letters(&self) -> Option<Arc<LetterKeeper>> {
+    pub fn letters(&self) -> Option<LetterKeepers> {
         self.letters.clone()
     }
 

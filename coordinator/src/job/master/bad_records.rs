@@ -1,5 +1,5 @@
 //! Acts on the error budget of a job: shows it, raises the alarm once, or fails the job, as `budget.rs`
-//! judges. Also fails a job whose source or sink rejects everything, as `rejections.rs` judges.
+//! judges. Also fails a job that rejects too many records, as `rejections.rs` and `regression.rs` judge.
 //!
 //! A job that is to fail first takes a checkpoint, so that the dead letters which spent the budget can be
 //! read when somebody comes to look.
@@ -143,18 +143,25 @@ impl Master {
         if is_stopped || !runs_as_planned {
             return false;
         }
-        let judged = self.rejections.judge(&self.record.lock(), self.now());
+        let judged = self.rejections.judge(&self.record.lock());
         self.fail_for(judged)
     }
 
-    /// On probation, ends a checkpoint that would drop most records of a step. Returns whether it did.
+    /// Ends a checkpoint that would drop most records of a step. Returns whether it did.
     pub(super) fn withhold_if_regressed(&mut self, manifest: &Manifest) -> bool {
-        if self.budget.is_some() || self.job.is_interim() || !self.record.lock().is_on_probation {
+        let is_on_probation = self.budget.is_none() && self.record.lock().is_on_probation;
+        if self.job.is_interim() {
             return false;
         }
         let is_awaited = self.checkpointing.is_requested() || self.discovery.awaits_checkpoint();
-        let candidate =
-            Candidate { manifest, last: self.restore.manifest(), plan: &self.job.plan, is_awaited };
+        let candidate = Candidate {
+            manifest,
+            last: self.restore.manifest(),
+            plan: &self.job.plan,
+            is_awaited,
+            watched: &self.rejections.of_stream,
+            is_on_probation,
+        };
         match self.regression.judge(&candidate, self.now()) {
             Verdict::Commit => return false,
             Verdict::Fail(rejection) => return self.fail_for(Some(rejection)),

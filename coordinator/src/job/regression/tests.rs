@@ -1,4 +1,4 @@
-//! Probation against steps that reject their records.
+//! Streams and revisions with steps that reject their records.
 
 use weir_checkpoint::SubtaskState;
 use weir_core::{JobId, SubtaskIndex};
@@ -13,6 +13,8 @@ struct Run {
     plan: JobPlan,
     last: Manifest,
     next: Manifest,
+    watched: Vec<OperatorUid>,
+    is_on_probation: bool,
 }
 
 fn graph(source_kind: &str, cast_kind: &str) -> bytes::Bytes {
@@ -42,10 +44,22 @@ impl Run {
         };
         let operators = ["cast", "out", "letters"].map(state).to_vec();
         let next = Manifest { operators, graph: graph("csv", "new"), ..empty_manifest(1) };
-        let mut run = Run { watch: RegressionWatch::default(), plan, last: next.clone(), next };
+        let mut run = Run {
+            watch: RegressionWatch::default(),
+            plan,
+            last: next.clone(),
+            next,
+            watched: Vec::new(),
+            is_on_probation: true,
+        };
         run.reads(bad_before, 1000 - bad_before);
         run.last = Manifest { job: JobId(99), graph: graph("csv", "old"), ..run.next.clone() };
         run
+    }
+
+    /// Outside probation, and nothing takes the letters of `cast`.
+    fn stream() -> Run {
+        Run { watched: vec!["cast".into()], is_on_probation: false, ..Run::after(0) }
     }
 
     fn count(&mut self, operator: usize, name: &str, more: u64) {
@@ -62,8 +76,14 @@ impl Run {
 
     fn judged(&mut self, second: u64, is_awaited: bool) -> &'static str {
         self.next.checkpoint.0 += 1;
-        let candidate =
-            Candidate { manifest: &self.next, last: Some(&self.last), plan: &self.plan, is_awaited };
+        let candidate = Candidate {
+            manifest: &self.next,
+            last: Some(&self.last),
+            plan: &self.plan,
+            is_awaited,
+            watched: &self.watched,
+            is_on_probation: self.is_on_probation,
+        };
         match self.watch.judge(&candidate, Duration::from_secs(second)) {
             Verdict::Commit => {
                 self.last = self.next.clone();
@@ -137,4 +157,29 @@ fn savepoint_is_not_held() {
     let mut run = Run::after(0);
     run.next.kind = CheckpointKind::Savepoint;
     assert_eq!(run.reads(1, 0).at(0), "commit");
+}
+
+#[test]
+fn stream_stops_when_most_records_are_bad_also_after_many_good_ones() {
+    let verdicts = [(1, 0), (9, 0), (50, 50), (10, 9), (2000, 0)].map(|(bad, good)| {
+        let mut run = Run::stream();
+        assert_eq!(run.reads(0, 1_000_000).at(0), "commit");
+        run.reads(bad, good).at(1)
+    });
+    assert_eq!(verdicts, ["commit", "commit", "commit", "fail", "fail"]);
+    let mut with_sink = Run { watched: Vec::new(), ..Run::stream() };
+    assert_eq!(with_sink.reads(2000, 0).at(0), "commit");
+}
+
+#[test]
+fn bad_records_of_a_quiet_stream_add_up_until_good_ones_outnumber_them() {
+    let mut run = Run::stream();
+    for second in 0..30 {
+        assert_eq!(run.reads(1, 0).at(2 * second), "commit");
+        assert_eq!(run.reads(0, 1).at(2 * second + 1), "commit");
+    }
+    assert_eq!(
+        [60, 61, 62, 63].map(|second| run.reads(3, 0).at(second)),
+        ["commit", "commit", "commit", "fail"]
+    );
 }

@@ -13,7 +13,8 @@ use crate::rules::{REFUSED, SWITCHED_OFF, Version};
 pub const FAIL_ON_FIRST: &str = "dead-letters.fail-on-first";
 const TOLERATED: &str = "dead-letters.tolerated-operators";
 const ENABLED: &str = "dead-letters.keep.enabled";
-const BYTES_MAX: &str = "dead-letters.keep.max-bytes";
+/// The key that bounds the kept letters of a run.
+pub const KEPT_BYTES_MAX: &str = "dead-letters.keep.max-bytes";
 const AGE_MAX: &str = "dead-letters.keep.max-age";
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -37,15 +38,16 @@ pub(super) const KEYS: &[Key] = &[
         doc: "Whether dead letters that no sink takes are kept in the checkpoint store.",
     },
     Key {
-        name: BYTES_MAX,
+        name: KEPT_BYTES_MAX,
         default: "16777216",
-        doc: "Bytes of such letters that a job keeps (1 MiB to 256 MiB); the oldest are deleted. A worker \
-              also stores no more than this per minute.",
+        doc: "Bytes of such letters that a run keeps (1 MiB to 256 MiB). A stream without an error budget \
+              then stops; other jobs delete the oldest.",
     },
     Key {
         name: AGE_MAX,
         default: "7 d",
-        doc: "How long they are kept, also after the job has ended (1 s to 365 d).",
+        doc: "How long they are kept, also after the job has ended (1 s to 365 d). The bad records of a \
+              stream without an error budget do not expire.",
     },
 ];
 
@@ -90,7 +92,7 @@ impl LetterOptions {
         if !(Duration::from_secs(1)..=365 * DAY).contains(&age_max) {
             settings.problem(AGE_MAX, format!("must be 1 s to 365 d; '{ENABLED}' switches keeping off"));
         }
-        let bytes_max = settings.integer(BYTES_MAX, 1 << 20..=256 << 20);
+        let bytes_max = settings.integer(KEPT_BYTES_MAX, 1 << 20..=256 << 20);
         let tolerated = settings.text(TOLERATED).unwrap_or_default();
         let tolerated_uids = tolerated.split(',').map(str::trim).filter(|uid| !uid.is_empty());
         LetterOptions {
@@ -109,7 +111,7 @@ impl LetterOptions {
                 (FAIL_ON_FIRST, options.fails_on_first.to_string()),
                 (TOLERATED, options.tolerated_uids.join(",")),
                 (ENABLED, options.are_kept.to_string()),
-                (BYTES_MAX, options.bytes_max.to_string()),
+                (KEPT_BYTES_MAX, options.bytes_max.to_string()),
                 (AGE_MAX, spelled(options.age_max)),
             ]
         };

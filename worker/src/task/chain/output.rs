@@ -8,19 +8,20 @@ use parking_lot::Mutex;
 use weir_connector_api::{BadRecord, OperatorMetrics, Registry, SplitEvent};
 use weir_core::{Batch, ErrorDomain, EventTime, OperatorUid, StreamElement, VertexId};
 use weir_graph::bad_records::needs_every_record;
-use weir_graph::config::{BUDGET_SHARE, FAIL_ON_FIRST, LetterOptions, costs_data};
+use weir_graph::config::{BUDGET_SHARE, FAIL_ON_FIRST, KEPT_BYTES_MAX, LetterOptions, costs_data};
 use weir_graph::{JobPlan, PlannedOperator, Target};
 use weir_operator_api::{Output, OutputTag};
 
 use super::{Call, Chain, PendingOutput};
 use crate::error::TaskError;
 use crate::inspect::Tap;
-use crate::snapshot::letters::LetterKeeper;
+use crate::snapshot::letters::LetterKeepers;
 use crate::task::detached_watermark;
 use crate::task::untimely_keys::{Untimely, UntimelyKeys};
 
 /// A reason may quote its record, and a failure is kept in the metadata.
 const REASON_CHARS_MAX: usize = 1000;
+const LETTERS_FULL: &str = "dead-letters-full";
 
 /// What becomes of bad and late records, apart from their outputs.
 #[derive(Default)]
@@ -30,7 +31,9 @@ pub(super) struct BadTreatment {
     tolerated_uids: Vec<String>,
     /// The operators whose bad records are fatal unless a sink takes them, because the job ends.
     strict_uids: Vec<OperatorUid>,
-    keeper: Option<Arc<LetterKeeper>>,
+    /// The operators of a stream whose kept letters must not be discarded.
+    needed_uids: Vec<OperatorUid>,
+    keepers: Option<LetterKeepers>,
     /// The sources because of which no late row may be dropped.
     pub(super) unordered_sources: Vec<OperatorUid>,
     untimely_keys: Arc<Mutex<UntimelyKeys>>,
@@ -49,24 +52,27 @@ impl Chain {
     }
 
     /// Says whether a bad record fails the task, and who keeps those that no sink takes.
-    pub fn treat_bad(&mut self, options: &LetterOptions, keeper: Option<Arc<LetterKeeper>>) {
+    pub fn treat_bad(&mut self, options: &LetterOptions, keepers: Option<LetterKeepers>) {
         self.bad_treatment.is_fatal = options.fails_on_first;
         self.bad_treatment.tolerated_uids.clone_from(&options.tolerated_uids);
-        self.bad_treatment.keeper = keeper;
+        self.bad_treatment.keepers = keepers;
     }
 
-    /// Lets a bad record that nothing takes fail the task, if the job needs every record.
+    /// Lets a bad record that nothing takes fail the task: at once if the job needs every record, and else
+    /// when its letter cannot be kept. An error budget allows its loss.
     pub(crate) fn refuse_lost_records(&mut self, plan: &JobPlan, vertex: VertexId, registry: &Registry) {
-        if !needs_every_record(plan, |source| registry.is_source_bounded(&source.kind, &source.settings)) {
-            return;
-        }
         let ignores_parse_errors = |operator: &PlannedOperator| {
             let source = registry.describe_source(&operator.kind, &operator.settings);
             source.is_some_and(|source| source.ignores_parse_errors)
         };
         let operators = plan.vertices[vertex.index()].operators.iter();
         let strict = operators.filter(|operator| !ignores_parse_errors(operator));
-        self.bad_treatment.strict_uids = strict.map(|operator| operator.uid.clone()).collect();
+        let uids = strict.map(|operator| operator.uid.clone()).collect();
+        if needs_every_record(plan, |source| registry.is_source_bounded(&source.kind, &source.settings)) {
+            self.bad_treatment.strict_uids = uids;
+        } else if plan.options.budget.is_none() {
+            self.bad_treatment.needed_uids = uids;
+        }
     }
 
     /// Lets a late row that nothing takes fail the task, because these sources cannot hold their watermark.
@@ -110,17 +116,35 @@ fn fatal(operator: &OperatorUid, record: &BadRecord, fails_on_first: bool) -> Ta
     let chain = if fails_on_first {
         vec![format!("{what}, and '{FAIL_ON_FIRST}' is set"), reason]
     } else {
-        let remedy = format!(
-            "To go on without such records, keep them with 'dead_letters' (in SQL, 'dead-letters.table'), \
-             or drop them with '{BUDGET_SHARE}' = '100%'"
-        );
-        vec![what, reason, remedy]
+        vec![what, reason, remedy()]
     };
     TaskError {
         code: record.code,
         domain: ErrorDomain::User,
         is_final: true,
         chain,
+        operator: Some(operator.clone()),
+        suspects: None,
+    }
+}
+
+fn remedy() -> String {
+    format!(
+        "To go on without such records, keep them with 'dead_letters' (in SQL, 'dead-letters.table'), or \
+         drop them with '{BUDGET_SHARE}' = '100%'"
+    )
+}
+
+fn letters_full(operator: &OperatorUid) -> TaskError {
+    let what = format!(
+        "'{operator}' met a bad record, and the kept letters of this run fill '{KEPT_BYTES_MAX}'. \
+         `weir dlq list` shows them. Correct the job or raise that bound, and run it from its last checkpoint"
+    );
+    TaskError {
+        code: LETTERS_FULL,
+        domain: ErrorDomain::User,
+        is_final: true,
+        chain: vec![what, remedy()],
         operator: Some(operator.clone()),
         suspects: None,
     }
@@ -205,8 +229,14 @@ impl Output for ChainOutput<'_> {
         if is_taken && !(is_fatal && self.chain.error.is_some()) {
             let letters = self.chain.nodes[self.node].letters.letters(&bad, wall_us);
             self.emit_to(OutputTag::DeadLetter, Batch::new(letters, wall_us));
-        } else if let Some(keeper) = &self.chain.bad_treatment.keeper {
-            keeper.keep(&self.chain.nodes[self.node].letters, bad);
+        } else if let Some(keepers) = &self.chain.bad_treatment.keepers {
+            let node = &self.chain.nodes[self.node];
+            let is_needed = self.chain.bad_treatment.needed_uids.contains(&node.uid)
+                && bad.iter().any(|record| costs_data(record.code));
+            let keeper = if is_needed { &keepers.needed } else { &keepers.expendable };
+            if !keeper.keep(&node.letters, bad) && is_needed {
+                self.chain.error.get_or_insert_with(|| letters_full(&node.uid));
+            }
         }
     }
 
