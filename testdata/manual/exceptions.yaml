@@ -17,12 +17,6 @@
 - page: docs/errors/bad-record-csv.md
   begins: "'weir.header'"
   within: CREATE TABLE t (id INT) WITH ('connector' = 'filesystem', 'path' = 't', 'format' = 'csv', $BLOCK);
-- page: docs/errors/update-refused.md
-  begins: "'ignore-refused-updates'"
-  within: |
-    CREATE TABLE t (id INT, PRIMARY KEY (id) NOT ENFORCED)
-    WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://db/shop', 'table-name' = 't', 'username' = 'weir', $BLOCK);
-    INSERT INTO t VALUES (1);
 - page: docs/jobs/backfill.md
   begins: INSERT OVERWRITE
   within: |

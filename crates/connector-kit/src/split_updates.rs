@@ -13,16 +13,11 @@ use arrow_array::types::UInt64Type;
 use arrow_array::{ArrayRef, RecordBatch, UInt64Array};
 use weir_connector_api::{Gauges, OperatorError, Result, SinkContext, StateScope, StateTable};
 use weir_connector_spec::{Setting, Takes, setting};
-use weir_core::{Changes, Settings};
+use weir_core::Changes;
 
-/// The setting that turns the stop into a warning. A sink declares and checks it with its others.
-pub const IGNORE_REFUSED_UPDATES: Setting = setting(
-    "ignore_refused_updates",
-    Takes::Boolean,
-    "Goes on with a warning if the old row of a refused update is already deleted.",
-)
-.or("false")
-.in_sql();
+/// A setting of earlier releases, which the sinks accept.
+pub const IGNORE_REFUSED_UPDATES: Setting =
+    setting("ignore_refused_updates", Takes::Ignored, "The job stops rather than lose the row.").in_sql();
 
 const CODE: &str = "update-refused";
 /// The coordinator knows this name, and lets a job leave the state behind with its sink.
@@ -49,14 +44,12 @@ pub struct SplitUpdates {
 impl SplitUpdates {
     /// Those of a writer that opens, with the restored ones.
     pub fn new(context: &SinkContext) -> SplitUpdates {
-        let is_ignored = Settings::new("", &context.settings).boolean(IGNORE_REFUSED_UPDATES.name);
         let tables = context.restored.iter().flat_map(|state| &state.tables);
         let batches = tables.filter(|table| table.name == TABLE).flat_map(|table| &table.batches);
         let saved = batches.filter_map(|rows| rows.column_by_name("hash")?.as_primitive_opt::<UInt64Type>());
         SplitUpdates {
             older: saved.flat_map(|hashes| hashes.values().iter().copied()).collect(),
             has_halves: matches!(Changes::of(&context.input), Changes::Full { .. }),
-            is_ignored: is_ignored.unwrap_or(false),
             gauges: context.gauges.clone(),
             ..SplitUpdates::default()
         }
@@ -91,9 +84,8 @@ impl SplitUpdates {
         if self.forget(key) && !self.is_ignored {
             let message = format!(
                 "the new row of an update is refused, and the deletion of its old row is already passed on: \
-                 {reason}. Make the target take the row, correct it in the job, or set \
-                 'ignore-refused-updates' = 'true' (in YAML 'ignore_refused_updates'), and start from the \
-                 last checkpoint"
+                 {reason}. Make the target take the row, or correct it in the job, and start from the last \
+                 checkpoint"
             );
             return Err(OperatorError::user(CODE, message));
         }

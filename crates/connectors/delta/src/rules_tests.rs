@@ -130,18 +130,6 @@ async fn update_that_a_checkpoint_splits_stops_the_job_if_it_is_refused() {
     assert_fails(job.end(&format!("3 - {after}")).await, "update-refused", "NOT NULL");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn split_update_that_is_refused_can_be_ignored() {
-    let (table, input) = (keyed().with("ignore_refused_updates", true), updating("k INT, n INT"));
-    table.job(1, &input).await;
-    alter_columns(&table, |columns| columns[1]["nullable"] = json!(false));
-    let mut job = table.job(2, &input).await;
-    job.commit("1 1 0 | 1 1 1").await;
-    assert_eq!(job.write(weir_testkit::read_rows(&input, "1 - 2")).await.len(), 1);
-    job.commit("2 2 0").await;
-    assert_eq!(table.rows(), ["2,2"]);
-}
-
 async fn restored() -> History {
     for (ignores, outcome) in [(false, Outcome::Stops("or replaced")), (true, Outcome::GoesOn(&["2"]))] {
         let table = Table::new().with("ignore_rollbacks", ignores);

@@ -117,7 +117,7 @@ impl SinkSettings {
     /// Reads the settings, and records their problems.
     pub fn read(settings: &Settings<'_>) -> SinkSettings {
         let own = SINK.on(settings);
-        _ = own.get::<bool>("ignore_refused_updates");
+        settings.allow("ignore_refused_updates");
         let retention = own.get("retention");
         if retention.is_some_and(|retention| retention < RETENTION_MIN) {
             settings.problem("retention", "expected at least 1 h: files that are in use would be deleted");

@@ -59,7 +59,7 @@ impl SinkSettings {
         let own = SINK.on(settings);
         let table: String = own.value("table");
         let access = Access::read(weir_aws::DYNAMODB, settings, table.split(':').nth(3));
-        _ = own.get::<bool>("ignore_refused_updates");
+        settings.allow("ignore_refused_updates");
         Some(SinkSettings {
             table,
             key: own.get("key").or(own.get("table_key")).unwrap_or_default(),

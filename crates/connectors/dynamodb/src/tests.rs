@@ -194,7 +194,7 @@ async fn update_that_a_checkpoint_and_a_restart_split_arrives_or_stops_the_job()
     for delivery in DELIVERIES {
         let site = Site::new(&[("k", "N")], delivery).await;
         let check = || site.check(updating("k INT, x DOUBLE"));
-        let (before, stop) = ("+I 1 2 | -U 1 2", Outcome::Stops("ignore-refused-updates"));
+        let (before, stop) = ("+I 1 2 | -U 1 2", Outcome::Stops("already passed on"));
         check().history(before, async || (), "+U 1 3", Outcome::GoesOn(&["1 3"])).await;
         if delivery == DELIVERIES[0] {
             repeat_backwards(&site);

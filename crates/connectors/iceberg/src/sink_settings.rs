@@ -39,7 +39,7 @@ impl SinkSettings {
     /// Reads the settings, and records their problems.
     pub fn read(settings: &Settings<'_>) -> SinkSettings {
         let own = SINK.on(settings);
-        own.get::<bool>(IGNORE_REFUSED_UPDATES.name);
+        settings.allow(IGNORE_REFUSED_UPDATES.name);
         let properties = properties(settings);
         let asks = is_on(properties.get(UPSERTS_KEY).map(String::as_str));
         SinkSettings {

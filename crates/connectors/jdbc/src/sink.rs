@@ -56,7 +56,7 @@ impl SinkSettings {
 
     fn read(settings: &Settings<'_>) -> Option<SinkSettings> {
         let (own, address) = (SINK.on(settings), Address::read(settings));
-        _ = own.get::<bool>("ignore_refused_updates");
+        settings.allow("ignore_refused_updates");
         let slots = (own.value::<&str>("delivery") == "exactly_once").then_some(own.value("slots"));
         let (flush_rows, flush_interval) = (own.value("flush_rows"), own.value("flush_interval"));
         let (key, retries, rejects) = (own.value("key"), own.value("retries"), own.value("rejects"));

@@ -2,14 +2,12 @@
 
 use weir_core::{Settings, Value};
 
-use crate::options::SINK;
-
 /// The setting by which Weir 0.3 let a sink go without the prefix that it asked for.
 pub const IGNORE_PREFIX: &str = "ignore_id_prefix";
 
 /// The prefix under which a sink has its transactions and markers. An empty one is none.
 pub fn id_prefix(asked: String, settings: &Settings<'_>) -> String {
-    if SINK.on(settings).value::<bool>(IGNORE_PREFIX) { String::new() } else { asked }
+    if settings.boolean(IGNORE_PREFIX) == Some(true) { String::new() } else { asked }
 }
 
 /// A position in today's form.

@@ -84,7 +84,7 @@ impl SinkSettings {
         let topic = settings.required_text("topic");
         let format = WriteFormat::read(settings, &topic, RecordPart::Value);
         let own = SINK.on(settings);
-        _ = own.get::<bool>("ignore_refused_updates");
+        settings.allow("ignore_refused_updates");
         let delivery = match own.get("delivery") {
             Some("at_least_once") => Delivery::AtLeastOnce,
             _ => Delivery::ExactlyOnce,

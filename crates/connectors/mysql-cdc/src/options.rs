@@ -18,10 +18,12 @@ use weir_postgres::cdc::options::{
 };
 use weir_postgres::{LocalTimes, SslMode};
 
-/// The setting that `LIKE` adds unasked, and that `strict_booleans` overrules.
+/// The mark by which `LIKE` says that a catalog has guessed the type `BOOLEAN`.
 pub const STRICT_BY_DEFAULT: &str = "strict_booleans_by_default";
-/// The setting that SQL adds to each source. Weir 0.2 gave the bytes.
+/// The coordinator sets it to false in a job whose state may have geometries in hexadecimal.
 pub const JSON_GEOMETRIES: &str = "json_geometries";
+/// A setting of earlier releases.
+pub const STRICT_BOOLEANS: &str = "strict_booleans";
 
 const CONNECTION: &[Setting] = &[
     setting("hostname", Text, "The server.").in_sql().required(),
@@ -90,20 +92,11 @@ const READING: &[Setting] = &[
     )
     .in_sql()
     .or("fail"),
-    setting("strict_booleans", Boolean, "Stops at a new value of a `BOOLEAN` other than 0 and 1.").in_sql(),
-    setting(
-        STRICT_BY_DEFAULT,
-        Boolean,
-        "Set by `LIKE` from a catalog. A job with state from without it goes on so.",
-    )
-    .in_sql()
-    .or("false"),
-    setting(
-        JSON_GEOMETRIES,
-        Boolean,
-        "Set by SQL: a spatial value in a `STRING` is JSON. A job with state keeps its form.",
-    )
-    .or("false"),
+    setting(STRICT_BOOLEANS, Ignored, "Only a `BOOLEAN` that a catalog has guessed must be 0 or 1.").in_sql(),
+    setting(STRICT_BY_DEFAULT, Boolean, "Set by `LIKE`: a catalog has guessed the type `BOOLEAN`.")
+        .in_sql()
+        .or("false"),
+    setting(JSON_GEOMETRIES, Ignored, ""),
     TIME_ORDERED,
     PAGE_ROWS,
     setting("segment_duration", Duration, "How long one transaction of the snapshot lasts.")
@@ -190,23 +183,21 @@ impl TableRules for MysqlTables {
     }
 
     fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
-        for added in [STRICT_BY_DEFAULT, KEY_BY_TABLE] {
-            if !before.contains_key(added) {
-                settings.remove(added);
-            }
+        if !before.contains_key(KEY_BY_TABLE) {
+            settings.remove(KEY_BY_TABLE);
         }
-        // A retraction must equal the row that was emitted.
-        match before.get(JSON_GEOMETRIES) {
-            Some(is_json) => settings.insert(JSON_GEOMETRIES.to_owned(), is_json.clone()),
-            None => settings.remove(JSON_GEOMETRIES),
-        };
     }
 
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
         let table = draft.table;
         let mut names = ["database-name", "table-name"].into_iter().filter_map(|key| table.option(key));
         set_columns(draft, read, names.any(|name| name.contains(['.', '[', '|', '?', '*', '+', '\\'])));
-        draft.set(JSON_GEOMETRIES, Value::Bool(true));
+        let is_on = |key| table.option(key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        if is_on("strict-booleans") && !is_on("strict-booleans-by-default") {
+            let reason = "a declared BOOLEAN is true for any number but 0: remove the option, and declare \
+                          the column as TINYINT if its numbers matter";
+            return Err(table.wrong("strict-booleans", reason));
+        }
         let url = driver_options(table)?;
         if let Some(zone) = &url.zone {
             draft.set(TIME_ZONE.name, text(zone));
@@ -232,10 +223,7 @@ mod tests {
 
     #[test]
     fn restored_source_gets_no_default_that_it_lacked() {
-        let new = BTreeMap::from(
-            [STRICT_BY_DEFAULT, JSON_GEOMETRIES, KEY_BY_TABLE]
-                .map(|name| (name.to_owned(), Value::Bool(true))),
-        );
+        let new = BTreeMap::from([(KEY_BY_TABLE.to_owned(), Value::Bool(true))]);
         for before in [BTreeMap::new(), new.clone()] {
             let mut settings = new.clone();
             MysqlTables.carry_over(&before, &mut settings);

@@ -18,7 +18,7 @@ use crate::session::not_ready;
 use crate::settings::SourceSettings;
 
 const STRICT_FIX: &str = "declare it as TINYINT, as a catalog does with ?tinyInt1isBit=false in its URL, or \
-                          set 'strict-booleans' = 'false' to read it as true";
+                          declare the table without LIKE to read it as true";
 
 /// Rows, if there are any, and the positions after them.
 pub type Step = (Option<Batch>, Vec<Position>);
@@ -93,10 +93,12 @@ impl Output {
         let is_strict = self.settings.has_strict_booleans && is_new;
         for (index, field) in self.settings.fields.iter().enumerate() {
             let Some(text) = row[index].take() else { continue };
-            let is_geometry = self.settings.has_json_geometries
-                && shapes[index] == Shape::Bytes(0)
+            let is_geometry = shapes[index] == Shape::Bytes(0)
                 && *field.data_type() == DataType::Utf8
                 && geometry::is_spatial(&columns[index].type_name);
+            if is_geometry && self.settings.may_have_hex_geometries {
+                return Err(hex_in_state(field.name()));
+            }
             let json = if is_geometry { bytes(&text).as_deref().and_then(geometry::print) } else { None };
             row[index] = json.or_else(|| shapes[index].adapt(text, field.data_type(), is_strict));
         }
@@ -140,6 +142,14 @@ impl Output {
     }
 }
 
+/// A retraction must equal the row that was emitted.
+fn hex_in_state(column: &str) -> OperatorError {
+    not_ready(
+        format!("the geometries of '{column}' are read as JSON, but the job may have them in hexadecimal"),
+        "remove 'json_geometries' if it is set, and run `weir apply --rebuild` or start without state",
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use weir_core::Value;
@@ -148,8 +158,8 @@ mod tests {
     use super::*;
     use crate::options::STRICT_BY_DEFAULT;
 
-    /// Reads the flags 0, 1 and 2 with the check that `LIKE` adds, and maybe `strict_booleans`.
-    fn read(declared: &str, strict: Option<&str>) -> Result<Vec<String>> {
+    /// Reads the flags 0, 1 and 2 as a type that is guessed or declared.
+    fn read(declared: &str, is_guessed: bool) -> Result<Vec<String>> {
         weir_connector_kit::secret::trust_jobs();
         let settings = Value::from([
             ("hostname", "127.0.0.1".into()),
@@ -158,10 +168,9 @@ mod tests {
             ("table_name", "t".into()),
             ("start", "snapshot".into()),
             ("schema", Value::List(vec![format!("flag {declared}").as_str().into()])),
-            (STRICT_BY_DEFAULT, true.into()),
+            (STRICT_BY_DEFAULT, is_guessed.into()),
         ]);
-        let mut settings = settings.as_map().expect("a map").clone();
-        settings.extend(strict.map(|word| ("strict_booleans".to_owned(), word.into())));
+        let settings = settings.as_map().expect("a map").clone();
         let parsed = Arc::new(weir_connector_api::checked(&settings, SourceSettings::read)?);
         let (mut output, _) =
             Output::new(parsed, vec![Position::default()], &context(&settings, Vec::new(), 1, 10))?;
@@ -174,9 +183,9 @@ mod tests {
 
     #[test]
     fn each_advice_of_a_strict_boolean_ends_in_right_rows() {
-        let stop = read("BOOLEAN", None).expect_err("2 is no boolean");
+        let stop = read("BOOLEAN", true).expect_err("2 is no boolean");
         assert!(stop.message.contains(STRICT_FIX), "{stop}");
-        assert_eq!(read("TINYINT", None).expect("reads"), ["0", "1", "2"]);
-        assert_eq!(read("BOOLEAN", Some("false")).expect("reads"), ["false", "true", "true"]);
+        assert_eq!(read("TINYINT", true).expect("reads"), ["0", "1", "2"]);
+        assert_eq!(read("BOOLEAN", false).expect("reads"), ["false", "true", "true"]);
     }
 }

@@ -17,7 +17,7 @@ use weir_postgres::{LocalTimes, Server};
 
 use crate::column::is_set_type;
 use crate::gtid::GtidSet;
-use crate::options::{JSON_GEOMETRIES, SOURCE, STRICT_BY_DEFAULT};
+use crate::options::{JSON_GEOMETRIES, SOURCE, STRICT_BOOLEANS, STRICT_BY_DEFAULT};
 use crate::position::{self, Position};
 use crate::session::not_ready;
 
@@ -90,8 +90,8 @@ pub struct SourceSettings {
     pub verify_interval: Duration,
     /// Whether a number other than 0 and 1 does not fit a `BOOLEAN`.
     pub has_strict_booleans: bool,
-    /// Whether a geometry in a `STRING` is JSON, and not its bytes.
-    pub has_json_geometries: bool,
+    /// Whether the job's state may have a geometry in a `STRING` as its bytes, and not as JSON.
+    pub may_have_hex_geometries: bool,
     pub is_time_ordered: bool,
     pub page_rows: u64,
     pub segment_duration: Duration,
@@ -103,6 +103,7 @@ impl SourceSettings {
     /// Reads and checks them; `None` after recording problems.
     pub fn read(settings: &Settings<'_>) -> Option<SourceSettings> {
         let own = SOURCE.on(settings);
+        settings.allow(STRICT_BOOLEANS);
         let key: Vec<String> = own.value("key");
         let metadata = MetadataColumns::read(settings, &["database_name", "table_name", "op_ts", "row_kind"]);
         let start = read_start(settings);
@@ -135,8 +136,8 @@ impl SourceSettings {
             ignores_log_filters: own.value::<&str>("log_filters") == "ignore",
             trusts_migrations: own.value::<&str>("migrations") == "trust",
             verify_interval: own.value("verify_interval"),
-            has_strict_booleans: own.get("strict_booleans").unwrap_or(own.value(STRICT_BY_DEFAULT)),
-            has_json_geometries: own.value(JSON_GEOMETRIES),
+            has_strict_booleans: own.value(STRICT_BY_DEFAULT),
+            may_have_hex_geometries: settings.boolean(JSON_GEOMETRIES) == Some(false),
             is_time_ordered: own.value("time_ordered"),
             page_rows: own.value("page_rows"),
             segment_duration: own.value("segment_duration"),

@@ -299,8 +299,11 @@ async fn geometry_is_json_a_set_is_an_array_and_a_strict_boolean_has_two_values(
     server.sql(r#"DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, g point, s set('a', '"b'), f bool)"#);
     insert(1, 1);
     let columns = ["id INT", "g STRING", "s ARRAY<STRING>", "f BOOLEAN"];
-    let settings = [("strict_booleans", "true"), ("json_geometries", "true")];
+    let settings = [("strict_booleans_by_default", "true")];
     let mut job = Job::started(&server, &columns, &settings).await;
+    let mut earlier =
+        Job::submit(self::settings(&server, &columns, &[("json_geometries", "false")])).await.unwrap();
+    assert_stops(earlier.catch_up(&server).await, "may have them in hexadecimal");
     insert(2, 1);
     job.catch_up(&server).await.unwrap();
     let values = r#"{"coordinates":[13.5,52],"type":"Point","srid":0},[a, "b],true"#;
