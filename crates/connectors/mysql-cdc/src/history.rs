@@ -52,9 +52,35 @@ impl Session<'_> {
     /// The file in which a set of places ends; `None` for one of GTIDs.
     pub async fn file_of(&mut self, done: &GtidSet) -> Result<Option<LogFile>> {
         let Some(Place { number, .. }) = done.place() else { return Ok(None) };
+        Ok(Some(LogFile { number, exists_unix_s: self.now_unix_s().await? }))
+    }
+
+    pub async fn now_unix_s(&mut self) -> Result<u64> {
         let now = self.ask_one("SELECT UNIX_TIMESTAMP()").await?;
-        let exists_unix_s = now.parse().map_err(|_| unreachable("the server does not tell its time"))?;
-        Ok(Some(LogFile { number, exists_unix_s }))
+        now.parse().map_err(|_| unreachable("the server does not tell its time"))
+    }
+
+    /// The names of the log's files, oldest first.
+    pub async fn log_files(&mut self) -> Result<Vec<String>> {
+        let needs = self.needs("REPLICATION CLIENT ON *.*");
+        let files = self.ask("SHOW BINARY LOGS").await.map_err(needs)?;
+        Ok(files.into_iter().filter_map(|file| file.into_iter().next()).collect())
+    }
+
+    /// The first events from a place on, each as its file, start, type, server, end and text.
+    async fn events(&mut self, from: &Place, count: usize) -> Result<Vec<Vec<String>>> {
+        let file = from.file().replace('\\', r"\\").replace('\'', "''");
+        let sql = format!("SHOW BINLOG EVENTS IN '{file}' FROM {} LIMIT {count}", from.offset);
+        let needs = self.needs("REPLICATION SLAVE ON *.*");
+        self.ask(&sql).await.map_err(needs)
+    }
+
+    /// The GTIDs of all files before the one that starts here, which its second event lists.
+    pub async fn gtids_before(&mut self, start: &Place) -> Result<GtidSet> {
+        let events = self.events(start, 2).await?;
+        let listing = events.iter().find(|event| event[2] == "Previous_gtids");
+        let gtids = listing.and_then(|event| GtidSet::parse(event.last()?));
+        gtids.ok_or_else(|| unreachable(format!("{} does not list the GTIDs before it", start.file())))
     }
 
     /// Recent transactions, of which each later query sees all.
@@ -89,10 +115,7 @@ impl Session<'_> {
         if !may_count {
             return Ok(false);
         }
-        let file = end.file().replace('\\', r"\\").replace('\'', "''");
-        let sql = format!("SHOW BINLOG EVENTS IN '{file}' FROM {} LIMIT {COUNTED_EVENTS_MAX}", end.offset);
-        let needs = self.needs("REPLICATION SLAVE ON *.*");
-        let events = self.ask(&sql).await.map_err(needs)?;
+        let events = self.events(end, COUNTED_EVENTS_MAX).await?;
         let begins = events.iter().filter(|event| event[2].contains("Gtid"));
         let following = begins.filter(|event| event[1].parse().is_ok_and(|start: u64| start < later.offset));
         Ok(following.count() >= unfinished)
@@ -103,9 +126,8 @@ impl Session<'_> {
         if naming == Naming::Gtids {
             return self.gtids("purged").await;
         }
-        let needs = self.needs("REPLICATION CLIENT ON *.*");
-        let files = self.ask("SHOW BINARY LOGS").await.map_err(needs)?;
-        let oldest = files.first().map_or("", |file| &file[0]);
+        let files = self.log_files().await?;
+        let oldest = files.first().map_or("", String::as_str);
         Ok(self.place(oldest, FILE_START).await?.into())
     }
 

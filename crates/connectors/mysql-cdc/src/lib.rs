@@ -10,6 +10,7 @@
 //! session     a connection with time limits
 //! history     does the server have what follows a position?
 //! log         the log as entries
+//! start_time  the point of the log that belongs to a time
 //! shared      what the sources of a job have in common
 //! inspect     can this table be followed?
 //! column      types, and how keys are compared
@@ -56,6 +57,7 @@ mod settings;
 mod shared;
 mod snapshot;
 mod source;
+mod start_time;
 mod statement;
 mod value;
 mod verify;

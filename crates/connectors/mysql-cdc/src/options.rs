@@ -11,7 +11,7 @@ use weir_connector_spec::{
     Connector, Draft, Kind, Metadata, Result, Scan, Setting, SqlTable, SqlType, TableRules, option, setting,
     text,
 };
-use weir_core::Value;
+use weir_core::{FeatureLevel, Value};
 use weir_formats::options::SCHEMA;
 use weir_postgres::cdc::options::{
     CONNECT_TIMEOUT, KEY_BY_TABLE, PAGE_ROWS, SILENCE_TIMEOUT, TIME_ORDERED, TRUNCATE, scan, set_columns,
@@ -55,8 +55,8 @@ const READING: &[Setting] = &[
     setting("metadata", Structure, "Further columns, as `name: op_ts`."),
     setting(
         "start",
-        Choice(&["initial", "latest-offset", "earliest-offset", "specific-offset", "snapshot"]),
-        "With a snapshot, after submission, with the oldest log, at a given point, or only a snapshot.",
+        Choice(&["initial", "latest-offset", "earliest-offset", "specific-offset", "timestamp", "snapshot"]),
+        "With a snapshot, after submission, with the oldest log, at a point or time, or only a snapshot.",
     )
     .sql("scan.startup.mode")
     .or("initial"),
@@ -67,6 +67,9 @@ const READING: &[Setting] = &[
     setting("start_offset", Integer(4, 4_294_967_295), "Where a transaction begins in that file.")
         .sql("scan.startup.specific-offset.pos")
         .or("4"),
+    setting("start_timestamp", Integer(0, i64::MAX), "For `timestamp`: milliseconds since 1970.")
+        .sql("scan.startup.timestamp-millis")
+        .since(FeatureLevel::V0_4),
     TRUNCATE,
     setting(
         "migrations",

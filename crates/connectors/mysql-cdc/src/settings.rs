@@ -57,6 +57,8 @@ pub enum Start {
     After(GtidSet),
     /// A file of the log, and an offset in it.
     At(String, u64),
+    /// With the first commit at a time or later. **Units**: milliseconds since 1970.
+    Since(u64),
     /// With a snapshot, after which it ends. It needs no log.
     Snapshot,
 }
@@ -246,12 +248,19 @@ fn read_start(settings: &Settings<'_>) -> Start {
     let own = SOURCE.on(settings);
     let gtids = own.get::<String>("start_gtids").and_then(|text| GtidSet::parse(&text));
     let offset = own.value("start_offset");
+    let time_unix_ms = own.get::<u64>("start_timestamp");
     let place = own.get("start_file").filter(|_| !settings.has("start_gtids"));
     let place = place.map(|file| Start::At(file, offset));
     match own.value::<&str>("start") {
         "latest-offset" => Start::Latest,
         "earliest-offset" => Start::Earliest,
         "snapshot" => Start::Snapshot,
+        "timestamp" => {
+            if !settings.has("start_timestamp") {
+                settings.problem("start_timestamp", "is missing: expected milliseconds since 1970");
+            }
+            Start::Since(time_unix_ms.unwrap_or_default())
+        }
         "specific-offset" => gtids.map(Start::After).or(place).unwrap_or_else(|| {
             settings
                 .problem("start_gtids", "expected a set as SELECT @@gtid_executed prints it, or start_file");

@@ -23,6 +23,7 @@ use crate::position::{self, Position};
 use crate::reader::{CdcReader, positions_of};
 use crate::session::Session;
 use crate::settings::{SourceSettings, Start};
+use crate::start_time::transactions_before;
 
 /// Makes sources that follow tables of MySQL.
 #[derive(Clone, Copy, Debug, Default)]
@@ -162,6 +163,7 @@ async fn start(session: &mut Session<'_>) -> Result<GtidSet> {
         Start::Initial | Start::Snapshot => Ok(GtidSet::default()),
         Start::After(gtids) => Ok(gtids.clone()),
         Start::At(file, offset) => Ok(session.place(file, *offset).await?.into()),
+        Start::Since(time_unix_ms) => transactions_before(session, *time_unix_ms).await,
         start @ (Start::Latest | Start::Earliest) => {
             let naming = session.naming().await?;
             if *start == Start::Latest {

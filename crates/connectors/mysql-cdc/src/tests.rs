@@ -417,6 +417,22 @@ async fn unusual_transactions_are_followed(options: &[&str]) {
         let other = Job::started(&server, PLAIN, &[("start", start), point]).await;
         assert_eq!(other.rows, latest.rows);
     }
+    assert_starts_at_a_time(&server).await;
+}
+
+async fn assert_starts_at_a_time(server: &MariaDbServer) {
+    // The creation of a file is known to the second.
+    server.sql("FLUSH BINARY LOGS; DO SLEEP(1); INSERT INTO t VALUES (8, 1); DO SLEEP(0.01)");
+    let now = server.sql("SELECT FLOOR(UNIX_TIMESTAMP(NOW(3)) * 1000)");
+    let from = |time: &str| settings(server, PLAIN, &[("start", "timestamp"), ("start_timestamp", time)]);
+    let at_the_end = Job::submit(from(&now)).await.unwrap();
+    server.sql("INSERT INTO t VALUES (9, 1); FLUSH BINARY LOGS; INSERT INTO t VALUES (10, 1)");
+    for mut job in [at_the_end, Job::submit(from(&now)).await.unwrap()] {
+        job.catch_up(server).await.unwrap();
+        assert_eq!(job.rows, ["9,1".to_owned(), "10,1".to_owned()].into());
+    }
+    assert_stops(Job::submit(from("1000")).await, "does not reach back");
+    assert_stops(Job::submit(from(&format!("{now}000"))).await, "in the future");
 }
 
 async fn what_the_log_does_not_tell_stops_the_job(options: &[&str]) {
