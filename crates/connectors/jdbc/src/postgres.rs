@@ -71,6 +71,12 @@ const CLOSED_SEQUENCES: &str = "
     WHERE attrelid = $1::text::regclass AND atthasdef AND attname::text <> ALL($2::text[])
         AND NOT has_sequence_privilege(name, 'USAGE, UPDATE')";
 
+/// A scan lasts as long as its job needs, and a checkpoint's rows cannot be split, so each new try would meet
+/// the limit again. Servers before PostgreSQL 17 lack the setting.
+const LIFT_TIMEOUT: &str = "
+    SELECT set_config('transaction_timeout', '0', true)
+    WHERE current_setting('transaction_timeout', true) <> '0'";
+
 /// Numbers the rows of [`given`].
 const PLACE: &str = ", generate_series(1, cardinality($1)) place";
 
@@ -188,7 +194,7 @@ fn has_given_key(target: &Target) -> String {
 }
 
 fn local_settings() -> String {
-    list(SESSION_SETTINGS, "; ", |(name, value)| format!("SET LOCAL {name} = '{value}'"))
+    list(SESSION_SETTINGS, "", |(name, value)| format!("SET LOCAL {name} = '{value}'; ")) + LIFT_TIMEOUT
 }
 
 fn names<'a>(columns: impl IntoIterator<Item = &'a Column>) -> String {

@@ -66,6 +66,24 @@ async fn pool_in_transaction_mode_keeps_nothing_of_a_job() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "make test-long"]
+async fn sink_and_scan_turn_off_the_timeout_of_transactions() {
+    let database = Database::Postgres(PostgresServer::start_18(&[]));
+    database.sql(
+        "CREATE TABLE t (k INT, timeout TEXT DEFAULT current_setting('transaction_timeout'));
+         CREATE VIEW v AS SELECT current_setting('transaction_timeout') AS timeout;
+         ALTER ROLE ALL SET transaction_timeout = '1 h'",
+    );
+    let read = async || vec![database.sql("SELECT k, timeout FROM t")];
+    SinkCheck::new(&JdbcSink::default(), database.settings("t", &[]), weir_testkit::schema("k INT"), read)
+        .values("1", &["1|0"])
+        .await;
+    SourceCheck::new(&JdbcSource, database.settings("v", &[("schema", "timeout STRING")]))
+        .values(&["0"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "make test-long"]
 async fn large_documents_without_a_key_are_read_from_mysql() {
     let database = Database::MariaDb(MariaDbServer::start_mysql(&[]));
     database.sql("CREATE TABLE t (j JSON); INSERT INTO t VALUES (JSON_ARRAY(REPEAT('x', 2000000))), ('[]')");
