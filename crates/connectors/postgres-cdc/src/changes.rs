@@ -244,15 +244,9 @@ impl Stream<'_> {
             if !doubt.is_routine {
                 return Err(guard::unverifiable(settings, doubt));
             }
-            // Only the first text of a code shows, and a new partition must not hide a conversion.
-            let code = match doubt {
-                Doubt { column: Some(_), .. } => "postgres-cdc-unverified-column",
-                Doubt { is_removal: true, .. } => "postgres-cdc-unverified-removal",
-                _ => "postgres-cdc-unverified-rows",
-            };
             let text = guard::unverified(settings, doubt);
             tracing::warn!("{text}");
-            self.progress.gauges.warn(code, &text);
+            self.progress.gauges.warn("postgres-cdc-unverified-rows", &text);
         }
         if !is_summed {
             self.guard.known.lock().doubts.drain(..doubts.len());

@@ -240,7 +240,7 @@ impl Follower {
         let is_unproven = position.reach_unix_us.is_none() && state.confirmed < position.reach;
         if is_unproven && followed.identity.is_restamped(&guard.known.lock().identity, "started") {
             let what = "is on a server that was restarted or restored as the job began";
-            guard.known.lock().doubts.push(Doubt::of_rows(what).routine());
+            guard.known.lock().doubts.push(Doubt::of_rows(what));
         }
         let followed = guard.look().await?;
         let settings = Arc::clone(&dialer.settings);

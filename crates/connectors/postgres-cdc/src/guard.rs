@@ -1,6 +1,6 @@
 //! Watches the catalog for what changes rows without logging them, and decides what follows from each
 //! [`Doubt`]: the settings let it pass, it waits for a comparison with a scan, or it stops the job. Without a
-//! checksum to compare, a routine one becomes a warning.
+//! checksum to compare it stops the job, unless it only follows from a truncation that the job ignores.
 //!
 //! A new partition is noted before any of its rows is emitted, and checkpoints store it. So its end is
 //! noticed too, even if no regular look at the catalog falls into its life.
@@ -74,7 +74,7 @@ pub fn unverifiable(settings: &SourceSettings, doubt: &Doubt) -> OperatorError {
 pub fn unverified(settings: &SourceSettings, doubt: &Doubt) -> String {
     format!(
         "the table {} {}, and the job has no checksum to tell whether rows have changed outside the log; if \
-         some have, as by USING or SET UNLOGGED, {REREAD}",
+         some have, as by SET UNLOGGED, {REREAD}",
         settings.table, doubt.what
     )
 }
@@ -127,7 +127,7 @@ impl Guard<'_> {
             if storage::was_reloaded(self.client, table).await? {
                 doubts.push(Doubt::of_rows("was unlogged for a time"));
             } else if !is_explained {
-                doubts.push(Doubt::of_removal("was truncated, rewritten, or unlogged for a time").routine());
+                doubts.push(Doubt::of_removal("was truncated, rewritten, or unlogged for a time"));
                 rewritten.push(&own);
             }
         }
@@ -191,11 +191,11 @@ impl Guard<'_> {
             // There, `TRUNCATE` keeps the file and leaves no trace.
             Fact::Partition(id) => known.identity.may_have_created(transaction?, id).then(|| {
                 let what = "has a partition that one transaction created, filled and may have truncated";
-                Doubt::of_removal(what).routine()
+                Doubt::of_removal(what)
             }),
             Fact::Type { column, signature } => {
                 let is_other = !is_same_type(types.get(column)?, signature);
-                is_other.then(|| Doubt::of_column("was written with another type for", column, false))
+                is_other.then(|| Doubt::of_column("was written with another type for", column))
             }
             Fact::Truncation => Some(Doubt::of_removal("was truncated")),
         }

@@ -62,7 +62,7 @@ pub struct Doubt {
     pub column: Option<String>,
     /// Whether it looks like a truncation, which a job may ignore.
     pub is_removal: bool,
-    /// Whether everyday statements cause it. A job without a checksum goes on with a warning.
+    /// Whether a truncation that the job ignores explains it. A job without a checksum then only warns.
     pub is_routine: bool,
 }
 
@@ -113,15 +113,15 @@ impl Doubt {
         Doubt { is_removal: true, ..Doubt::of_rows(what) }
     }
 
-    /// The same as one that everyday statements cause.
+    /// The same as one that an ignored truncation explains.
     pub fn routine(self) -> Doubt {
         Doubt { is_routine: true, ..self }
     }
 
     /// One about a column, whose name ends the text.
-    pub fn of_column(what: &str, name: &str, is_routine: bool) -> Doubt {
+    pub fn of_column(what: &str, name: &str) -> Doubt {
         let what = format!("{what} the column '{name}'");
-        Doubt { what, column: Some(name.to_owned()), is_removal: false, is_routine }
+        Doubt { what, column: Some(name.to_owned()), is_removal: false, is_routine: false }
     }
 }
 
@@ -157,11 +157,9 @@ impl Identity {
         for (name, now) in &self.types {
             let Some(before) = was.types.get(name) else { continue };
             if !is_same_type(now, before) || now != before && was.stamps.is_empty() {
-                doubts.push(Doubt::of_column("has another type for", name, false));
+                doubts.push(Doubt::of_column("has another type for", name));
             } else if is_rewritten && self.is_restamped(was, &format!("column {name}")) {
-                // A new constraint or default beside `pg_repack` leaves this trace too.
-                let is_routine = now == before && !has_rewritten_partition;
-                doubts.push(Doubt::of_column("was rewritten with a change of", name, is_routine));
+                doubts.push(Doubt::of_column("was rewritten with a change of", name));
             }
         }
         // The doubt about a column explains the new files, and its comparison covers all rows.
@@ -175,11 +173,9 @@ impl Identity {
             doubts.push(match key.splitn(3, ' ').collect::<Vec<_>>()[..] {
                 ["publication"] => Doubt::of_rows("may have been outside its publication, which was altered"),
                 // Options that leave changes out stop the job at any look while they hold.
-                ["options"] => Doubt::of_rows("is in an altered publication").routine(),
+                ["options"] => Doubt::of_rows("is in an altered publication"),
                 ["partition", _] => Doubt::of_rows("has a partition that was detached and attached again"),
-                ["label", _, name] => {
-                    Doubt::of_column("has other labels or fields in the type of", name, false)
-                }
+                ["label", _, name] => Doubt::of_column("has other labels or fields in the type of", name),
                 _ => continue,
             });
         }

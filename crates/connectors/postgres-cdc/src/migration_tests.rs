@@ -94,13 +94,7 @@ async fn statement_that_changes_rows_outside_the_log_stops_the_job() {
         assert_changed(&mut job, "rows differ").await;
         job.restore(&before);
         job.settings = with(&job.settings, &[("changelog_mode", "upsert")]);
-        match reason {
-            // Only a checksum tells these from a new owner, or a new constraint.
-            "altered publication" | "rewritten with a change of" => {
-                assert_warns(&mut job, &database, reason).await
-            }
-            _ => assert_changed(&mut job, "no checksum").await,
-        }
+        assert_changed(&mut job, "no checksum").await;
     }
 }
 
@@ -111,16 +105,22 @@ async fn job_without_a_checksum_follows_what_is_harmless_and_may_trust_the_rest(
     assert_follows(&mut job, &database, &["VACUUM FULL t"], PLAIN_ROWS).await;
     assert!(job.gauges.warnings().is_empty());
     let migrations = [
-        "ALTER TABLE t ALTER unread TYPE int8",
         "ALTER TYPE t_mood ADD VALUE 'new'; ALTER TABLE t ALTER n SET NOT NULL",
         "CREATE TABLE other (id int); ALTER PUBLICATION t ADD TABLE other",
-        "CREATE ROLE boss SUPERUSER; ALTER PUBLICATION t OWNER TO boss",
-        "ALTER PUBLICATION t SET (publish_via_partition_root = true)",
-        // As after `pg_repack`, all rows are new, and older than their file.
-        "UPDATE t SET n = n; COMMIT; CLUSTER t USING t_pkey",
         "INSERT INTO t SELECT i, i FROM generate_series(100, 200) i",
     ];
     assert_follows(&mut job, &database, &migrations, PLAIN_ROWS).await;
+    for unverifiable in [
+        "ALTER TABLE t ALTER unread TYPE int8",
+        "CREATE ROLE boss SUPERUSER; ALTER PUBLICATION t OWNER TO boss",
+    ] {
+        database.psql(unverifiable);
+        assert_changed(&mut job, "no checksum").await;
+        job.restore(&job.checkpoint());
+        job.settings = with(&job.settings, &[("migrations", "trust")]);
+        assert_follows(&mut job, &database, &["SELECT"], PLAIN_ROWS).await;
+        job.settings = with(&job.settings, &[("migrations", "verify")]);
+    }
     database.psql(
         "UPDATE t SET n = 7 WHERE id % 2 = 0; DELETE FROM t WHERE id % 3 = 0;
          ALTER TABLE t ALTER id TYPE int8, ALTER n TYPE numeric(12, 2)",
@@ -222,13 +222,10 @@ async fn job_without_a_checksum_stops_at_what_may_be_a_conversion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_without_a_checksum_warns_of_what_looks_like_a_harmless_migration() {
+async fn job_that_ignores_truncations_warns_of_what_looks_like_a_reload() {
     let database = server(&[]);
-    let converted = "ALTER TABLE $ ALTER n TYPE int USING n * 2";
     let unlogged = "ALTER TABLE $ SET UNLOGGED; INSERT INTO $ VALUES (9); ALTER TABLE $ SET LOGGED";
     let cases = [
-        // The warning about the column must not hide the other.
-        (PLAIN, format!("{converted}; ALTER PUBLICATION $ SET (publish_via_partition_root)"), "publication"),
         (PLAIN, format!("{unlogged}, ALTER unread TYPE int8"), "unlogged"),
         (PARTITIONED, unlogged.replace('$', "$_old"), "unlogged"),
     ];
