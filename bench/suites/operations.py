@@ -87,7 +87,7 @@ class FedCluster:
             f"""CREATE TABLE shown (id BIGINT) WITH ('connector' = 'print');
             CREATE TABLE totals (k BIGINT PRIMARY KEY NOT ENFORCED, total BIGINT) WITH ('connector' = 'upsert-kafka',
               'topic' = '{topic}', 'properties.bootstrap.servers' = '{self.broker.address}',
-              'key.format' = 'json', 'value.format' = 'json');
+              'key.format' = 'json', 'value.format' = 'json', 'sink.delivery-guarantee' = 'at-least-once');
             EXECUTE STATEMENT SET BEGIN
               INSERT INTO totals SELECT MOD(id, {KEYS}), {aggregate} FROM events GROUP BY MOD(id, {KEYS});
               INSERT INTO shown SELECT id + CAST({revision} AS BIGINT) * {REVISION_STEP} FROM events WHERE pad = '';

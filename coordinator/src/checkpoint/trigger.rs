@@ -4,6 +4,7 @@
 //! There is one checkpoint at a time. Those that users request come first, and ignore the minimum pause.
 //! Periodic ones keep their interval, from begin to begin, and the minimum pause after the end of the last
 //! one. If a checkpoint takes longer than the interval, the next one begins right after the pause.
+//! While output waits for a checkpoint the interval is shorter, as far as the cost of checkpoints allows.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,6 +13,10 @@ use weir_graph::JobPlan;
 
 /// How many requests of users may wait; more are refused.
 pub const WAITING_MAX: usize = 16;
+/// The interval while output waits.
+const PROMPT_INTERVAL: Duration = Duration::from_secs(1);
+/// That interval is at least so many times as long as a task has worked on the last checkpoint.
+const INTERVAL_PER_COST: u32 = 10;
 /// Most channels of a job whose barriers may overtake. A manifest then lists every channel, with about 750
 /// bytes if it has rows in flight, and could outgrow its limit at every checkpoint under backpressure.
 pub(crate) const OVERTAKING_CHANNELS_MAX: usize = 256 * 256;
@@ -58,8 +63,12 @@ pub struct CheckpointTrigger<M> {
     waiting: VecDeque<M>,
     is_running: bool,
     is_busy: bool,
-    /// When the next periodic one is due, without the minimum pause.
-    next_at: Duration,
+    /// When the current interval began.
+    interval_start: Duration,
+    /// Whether output has been waiting since then.
+    has_waiting_output: bool,
+    /// The longest that a task has worked on the last checkpoint.
+    cost: Duration,
     ended_at: Option<Duration>,
 }
 
@@ -67,14 +76,15 @@ impl<M> CheckpointTrigger<M> {
     /// No checkpoint begins before [`CheckpointTrigger::job_runs`]. Without an `interval` there are no
     /// periodic ones.
     pub fn new(interval: Option<Duration>, min_pause: Duration) -> Self {
-        let next_at = Duration::ZERO;
         CheckpointTrigger {
             interval,
             min_pause,
             waiting: VecDeque::new(),
             is_running: false,
             is_busy: false,
-            next_at,
+            interval_start: Duration::ZERO,
+            has_waiting_output: false,
+            cost: Duration::ZERO,
             ended_at: None,
         }
     }
@@ -83,7 +93,22 @@ impl<M> CheckpointTrigger<M> {
     pub fn job_runs(&mut self, now: Duration) {
         self.is_running = true;
         self.is_busy = false;
-        self.next_at = now + self.interval.unwrap_or_default();
+        self.begin_interval(now);
+    }
+
+    fn begin_interval(&mut self, now: Duration) {
+        self.interval_start = now;
+        self.has_waiting_output = false;
+    }
+
+    /// A sink has taken rows that only a checkpoint publishes: shortens the current interval.
+    pub fn output_waits(&mut self) {
+        self.has_waiting_output = true;
+    }
+
+    /// Notes the longest that a task has worked on the last checkpoint.
+    pub fn set_cost(&mut self, cost: Duration) {
+        self.cost = cost;
     }
 
     /// The tasks are being stopped. Returns the requests of users, to be refused.
@@ -118,8 +143,8 @@ impl<M> CheckpointTrigger<M> {
             None => return None,
         };
         self.is_busy = true;
-        if let (DueCheckpoint::Periodic, Some(interval)) = (&begin, self.interval) {
-            self.next_at = now + interval;
+        if matches!(begin, DueCheckpoint::Periodic) {
+            self.begin_interval(now);
         }
         Some(begin)
     }
@@ -140,9 +165,12 @@ impl<M> CheckpointTrigger<M> {
     }
 
     fn due_at(&self) -> Option<Duration> {
-        self.interval?;
+        let mut interval = self.interval?;
+        if self.has_waiting_output {
+            interval = interval.min(PROMPT_INTERVAL.max(self.cost.saturating_mul(INTERVAL_PER_COST)));
+        }
         let after_pause = self.ended_at.map_or(Duration::ZERO, |ended| ended + self.min_pause);
-        Some(self.next_at.max(after_pause))
+        Some((self.interval_start + interval).max(after_pause))
     }
 }
 
@@ -170,6 +198,21 @@ mod tests {
         assert_eq!(trigger.begin(ms(100)), Some(DueCheckpoint::Periodic));
         trigger.ended(ms(130));
         assert_eq!(trigger.wake_at(), Some(ms(200)));
+    }
+
+    #[test]
+    fn waiting_output_gets_a_checkpoint_each_second_as_far_as_its_cost_allows() {
+        let mut trigger = running(10_000, 0);
+        trigger.output_waits();
+        assert_eq!(trigger.begin(ms(999)), None);
+        assert_eq!(trigger.begin(ms(1000)), Some(DueCheckpoint::Periodic));
+        trigger.ended(ms(1020));
+        assert_eq!(trigger.wake_at(), Some(ms(11_000)), "the job is idle");
+        trigger.output_waits();
+        for (cost, due_at) in [(20, 2000), (300, 4000), (5000, 11_000)] {
+            trigger.set_cost(ms(cost));
+            assert_eq!(trigger.wake_at(), Some(ms(due_at)));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //!
 //! There is one checkpoint at a time, and the next is due only when it has ended. No id is used twice.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use weir_core::CheckpointId;
 use weir_graph::JobOptions;
 
 use super::orders::CheckpointRequest;
+use super::state::TaskKey;
 use crate::checkpoint::pending::{PendingCheckpoint, PendingStep};
 use crate::checkpoint::trigger::{CheckpointTrigger, DueCheckpoint};
 
@@ -47,16 +49,36 @@ pub(super) struct Checkpointing {
     current: Option<Checkpoint>,
     next_id: CheckpointId,
     failures_in_a_row: u32,
+    /// The last count that each task has reported to [`Checkpointing::count_output`].
+    output_rows: BTreeMap<TaskKey, u64>,
+    /// Whether workers hold the encoding to a share of the CPU. Its duration then includes their rests.
+    has_cpu_share: bool,
 }
 
 impl Checkpointing {
     pub(super) fn new(options: &JobOptions, next_id: CheckpointId) -> Self {
         let trigger = CheckpointTrigger::new(options.checkpoints.interval, options.checkpoints.min_pause);
-        Checkpointing { trigger, current: None, next_id, failures_in_a_row: 0 }
+        Checkpointing {
+            trigger,
+            current: None,
+            next_id,
+            failures_in_a_row: 0,
+            output_rows: BTreeMap::new(),
+            has_cpu_share: options.checkpoints.cpu_percent.is_some(),
+        }
+    }
+
+    /// Takes the number of rows that a task has written for checkpoints to publish. If there are new ones,
+    /// the next checkpoint comes early.
+    pub(super) fn count_output(&mut self, task: TaskKey, rows: u64) {
+        if rows > 0 && self.output_rows.insert(task, rows) != Some(rows) {
+            self.trigger.output_waits();
+        }
     }
 
     /// All tasks run: the first interval starts.
     pub(super) fn start(&mut self, now: Duration) {
+        self.output_rows.clear();
         self.trigger.job_runs(now);
     }
 
@@ -164,6 +186,9 @@ impl Checkpointing {
         let step = news(pending);
         if step == PendingStep::Complete {
             *answered_at = now;
+            let costs = pending.costs();
+            let write_us = if self.has_cpu_share { 0 } else { costs.write_us };
+            self.trigger.set_cost(Duration::from_micros(costs.freeze_us.saturating_add(write_us)));
         }
         Some((step, pending))
     }

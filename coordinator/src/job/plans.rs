@@ -28,6 +28,7 @@ use super::orders::CheckpointRequest;
 use super::sink_delivery::SinkDelivery;
 use super::state::TaskKey;
 use super::submit::PreparedJob;
+use super::vitals::has_endless_source;
 use crate::checkpoint::failure::task_name;
 use crate::recovery::plan::{fits, sink_values};
 
@@ -45,6 +46,8 @@ pub(super) struct Plans {
     target: Option<Box<PreparedJob>>,
     /// The sinks of the plan in force, about which each checkpoint asks.
     sinks: Vec<SinkDelivery>,
+    /// Whether a source has no end.
+    is_endless: bool,
     registry: Registry,
 }
 
@@ -59,7 +62,8 @@ impl Deref for Plans {
 impl Plans {
     pub(super) fn new(current: PreparedJob, registry: Registry) -> Self {
         let sinks = SinkDelivery::all(&current.plan, &registry);
-        Plans { current, next: None, target: None, sinks, registry }
+        let is_endless = has_endless_source(&current.plan, &registry);
+        Plans { current, next: None, target: None, sinks, is_endless, registry }
     }
 
     /// Remembers the splits of sources that start without state. They outlast changes of the plan.
@@ -179,6 +183,14 @@ impl Plans {
 
     pub(super) fn sinks_writing_ahead(&self) -> impl Iterator<Item = OperatorUid> {
         self.sinks.iter().filter(|sink| sink.writes_ahead).map(|sink| sink.uid.clone())
+    }
+
+    /// Whether the output of this operator brings checkpoints forward. An interval that a user has set is
+    /// followed, and a job that ends publishes then.
+    pub(super) fn hastens_checkpoints(&self, uid: &str) -> bool {
+        self.is_endless
+            && !self.graph.config.contains_key("execution.checkpointing.interval")
+            && self.sinks.iter().any(|sink| sink.uid.0 == uid && sink.waits_for_checkpoints())
     }
 
     /// The sinks whose output does not wait for checkpoints.

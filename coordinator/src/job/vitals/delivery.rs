@@ -23,14 +23,17 @@ pub(in crate::job) fn waits_for_checkpoints(sink: &PlannedOperator, registry: &R
 /// Such sinks, if the job neither takes checkpoints nor ends.
 pub(in crate::job) fn withheld_sinks(plan: &JobPlan, registry: &Registry) -> Vec<String> {
     let all = || plan.vertices.iter().flat_map(|vertex| &vertex.operators);
-    let is_endless = |source: &PlannedOperator| {
-        source.role == PlannedRole::Source
-            && registry.describe_source(&source.kind, &source.settings).is_some_and(|of| !of.is_bounded)
-    };
     let sinks = all()
         .filter(|sink| plan.options.checkpoints.interval.is_none() && waits_for_checkpoints(sink, registry));
     let sinks: Vec<_> = sinks.map(|sink| sink.uid.0.clone()).collect();
-    if sinks.is_empty() || all().any(is_endless) { sinks } else { Vec::new() }
+    if sinks.is_empty() || has_endless_source(plan, registry) { sinks } else { Vec::new() }
+}
+
+/// Whether the job runs until it is stopped.
+pub(in crate::job) fn has_endless_source(plan: &JobPlan, registry: &Registry) -> bool {
+    plan.operators_in(PlannedRole::Source).any(|source| {
+        registry.describe_source(&source.kind, &source.settings).is_some_and(|of| !of.is_bounded)
+    })
 }
 
 pub(super) fn of_withheld(vertices: &[VertexDetails], sinks: &[String]) -> Option<JobFinding> {

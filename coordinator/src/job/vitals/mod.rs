@@ -22,7 +22,7 @@ use weir_core::metric;
 use weir_proto::v1::{JobDetails, OperatorMetrics, Sample, VertexDetails, Vitals};
 
 pub(super) use self::bottleneck::step_name;
-pub(super) use self::delivery::{waits_for_checkpoints, withheld_sinks};
+pub(super) use self::delivery::{has_endless_source, waits_for_checkpoints, withheld_sinks};
 pub(super) use self::finding::span;
 pub(super) use self::growth::StateGrowth;
 pub(super) use self::rates::{EdgeRecord, RateWindow, elapsed_ms, of_vertex, spent_ms};

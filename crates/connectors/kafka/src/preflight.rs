@@ -44,7 +44,7 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
         if found.missing.is_some() || asked.delivery == Delivery::AtLeastOnce {
             return Ok(found);
         }
-        try_transaction(&asked, &found)?;
+        try_transaction(&asked, &found).map_err(with_other_delivery)?;
         // The first transaction of a cluster makes the topics in which Kafka keeps them.
         if found.replicas.has_internal { Ok(found) } else { topic(&asked) }
     })
@@ -76,6 +76,15 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     Ok(risks)
 }
 
+/// Adds the way out to a refusal that only an exactly-once sink meets. Its user may not have asked for one.
+fn with_other_delivery(mut error: OperatorError) -> OperatorError {
+    if error.code == REFUSED {
+        error.message += "; a sink that may repeat rows does without: set 'delivery: at_least_once' (in SQL \
+                          'sink.delivery-guarantee' = 'at-least-once')";
+    }
+    error
+}
+
 /// The warning for a topic that the brokers will create.
 ///
 /// **Errors**: they are not known to create topics, or refuse transactions.
@@ -95,7 +104,7 @@ async fn check_creation(settings: &SinkSettings, found: &FoundTopic) -> Result<O
     if settings.delivery == Delivery::ExactlyOnce {
         let asked = settings.clone();
         let found = found.clone();
-        blocking(move || try_transaction(&asked, &found)).await?;
+        blocking(move || try_transaction(&asked, &found)).await.map_err(with_other_delivery)?;
     }
     Ok(Some(format!(
         "there is no topic '{topic}', so the brokers will create it with their defaults for partitions, \
@@ -172,12 +181,11 @@ fn find_topic(client: &BaseConsumer<Logged>, settings: &SinkSettings) -> Result<
         let broker = metadata.brokers().first().map_or(0, |broker| broker.id());
         return Ok(FoundTopic { missing: Some(MissingTopic { near, broker }), replicas });
     }
+    check_rights(client, &[name], &[TopicRight::Write])?;
     // Markers belong to the topic, and Kafka takes them only from those who may read it.
-    let needed = match settings.delivery {
-        Delivery::ExactlyOnce => [TopicRight::Write, TopicRight::Read].as_slice(),
-        Delivery::AtLeastOnce => &[TopicRight::Write],
-    };
-    check_rights(client, &[name], needed)?;
+    if settings.delivery == Delivery::ExactlyOnce {
+        check_rights(client, &[name], &[TopicRight::Read]).map_err(with_other_delivery)?;
+    }
     Ok(FoundTopic { missing: None, replicas })
 }
 

@@ -105,7 +105,8 @@ impl Sink for SinkSettings {
         let Some(slots) = self.slots().filter(|slots| subtasks > *slots) else { return Ok(()) };
         let message = format!(
             "the sink had {subtasks} subtasks, and has {slots} slots to write exactly once, which is the \
-             default with checkpoints: set 'slots: {subtasks}', or 'delivery: at_least_once'"
+             default with checkpoints: set 'slots: {subtasks}', or 'delivery: at_least_once' (in SQL \
+             'weir.sink.slots' or 'sink.delivery-guarantee')"
         );
         Err(OperatorError::user("sink-state", message))
     }

@@ -378,7 +378,8 @@ fn h8_missing_rights_are_named_at_submission() {
             ("unwritten", vec![plain], "the right WRITE on the topic 'unwritten' is missing"),
         ] {
             let error = preflight(&broker, topic, &more).await.expect_err("a right is missing");
-            assert_eq!((error.code, error.message.as_str()), ("kafka-refused", missing));
+            assert_eq!((error.code, error.message.split(';').next()), ("kafka-refused", Some(missing)));
+            assert_eq!(error.message.contains("'delivery: at_least_once'"), topic == "unread", "{error}");
         }
         let error = KafkaSource.configured(&source(&broker, "unread", &[])).enumerate(1).await;
         let error = error.expect_err("a right is missing");

@@ -136,8 +136,10 @@ impl TableRules for KafkaTables {
                 draft.put(batch, &["properties", "batch.size"], text(usual.to_string()));
             }
         }
-        let is_exact = table.option("sink.delivery-guarantee") == Some("exactly-once");
-        draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
+        if let Some(guarantee) = table.option("sink.delivery-guarantee") {
+            let is_exact = guarantee == "exactly-once";
+            draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
+        }
         let (key, mut not_in_value) = (self.key_columns(table)?, Vec::new());
         let has_keyed_events = self.writes_events(table) && !table.primary_key.is_empty();
         let may_change = |name: &&str| table.primary_key.iter().all(|column| column != name);

@@ -42,7 +42,9 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: INTERVAL,
         default: "10 s",
-        doc: "Time between two checkpoints. `0` turns periodic checkpoints off; savepoints still work.",
+        doc: "Time between two checkpoints. Unless it is set, they come [every \
+              second](../concepts/checkpoints.md#when-checkpoints-are-taken) while output waits for them. \
+              `0` turns periodic checkpoints off; savepoints still work.",
     },
     Key {
         name: TIMEOUT,

@@ -546,7 +546,6 @@ fn topics_are_read_and_written_by_their_keys() {
                 on_conflict: error
               kafka_sink
                 brokers: [a:1, b:2]
-                delivery: at_least_once
                 fold_updates: true
                 format: json
                 key: [owner]

@@ -49,7 +49,6 @@ fn request_size_of_java_raises_the_longest_record() {
           project
           kafka_sink
             brokers: [b:1]
-            delivery: at_least_once
             format: json
             max_request_bytes: 7000000
             properties: {batch.size: 1000000}
@@ -77,7 +76,6 @@ fn a_login_for_java_becomes_user_and_password() {
           project
           kafka_sink
             brokers: [b:1]
-            delivery: at_least_once
             format: json
             properties: {sasl.password: ${env:KAFKA_PASSWORD}, sasl.username: me, ssl.ca.location: /ca}
             topic: t
@@ -105,7 +103,6 @@ fn properties_of_java_get_the_names_of_librdkafka() {
           project
           kafka_sink
             brokers: [b:1]
-            delivery: at_least_once
             format: json
             properties: {client.id: c, ssl.ca.pem: ${file:/ca}, ssl.certificate.location: /me.pem, ssl.endpoint.identification.algorithm: none, ssl.key.location: /me.pem}
             topic: t
@@ -164,7 +161,6 @@ fn keys_have_a_format_and_a_prefix_of_their_own() {
           project
           kafka_sink
             brokers: [b:1]
-            delivery: at_least_once
             format: json
             key: [k_id]
             key_format: text
@@ -190,7 +186,6 @@ fn keys_have_a_format_and_a_prefix_of_their_own() {
               project
               kafka_sink
                 brokers: [b:1]
-                delivery: at_least_once
                 format: json
                 key: [k_id]
                 key_format: {delimiter: |, format: csv, item_delimiter: ;, prefix: k_}
@@ -238,7 +233,6 @@ fn keys_are_written_as_their_table_declares_them() {
           project
           kafka_sink
             brokers: [b:1]
-            delivery: at_least_once
             fold_updates: true
             format: json
             key: [k]
@@ -265,7 +259,6 @@ fn keys_are_written_as_their_table_declares_them() {
               kafka_sink
                 avro_schema: {type:record,name:org.apache.flink.avro.generated.record,fields:[{name:k,type:{type:long,logicalType:timestamp-millis}}]}
                 brokers: [b:1]
-                delivery: at_least_once
                 fold_updates: true
                 format: avro
                 keep_legacy_schema: true
