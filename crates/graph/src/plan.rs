@@ -13,7 +13,7 @@ use crate::config::{JobOptions, TtlOptions, listed_steps};
 use crate::descriptor::RUNNING_TIME;
 use crate::process::PROCESS;
 use crate::python_process::PYTHON_PROCESS;
-use crate::state_change::{follow_feeders, is_from_feeder, requested_ttls};
+use crate::state_change::{StateBounds, follow_feeders, is_from_feeder, requested_ttls};
 use crate::submitted::SubmittedJob;
 
 mod chain;
@@ -283,9 +283,18 @@ impl Edge {
 ///
 /// **Errors**: all problems at once, ordered as the operators were given.
 pub fn plan(job: &SubmittedJob, catalog: &dyn Catalog) -> Result<JobPlan, Vec<Problem>> {
-    let (job, muted_sinks) = stand_ins::unmuted(job);
+    let (mut job, muted_sinks) = stand_ins::unmuted(job);
+    let mut plan = plan_as_given(&job, catalog)?;
+    let ended_sides = StateBounds::ttls_of_ended_sides(&plan, catalog);
+    if !ended_sides.is_empty() {
+        for operator in &mut job.to_mut().operators {
+            for (_, ttl) in ended_sides.iter().filter(|(uid, _)| *uid == operator.uid) {
+                operator.settings.remove(*ttl);
+            }
+        }
+        plan = plan_as_given(&job, catalog)?;
+    }
     let job = job.as_ref();
-    let mut plan = plan_as_given(job, catalog)?;
     let options = TtlOptions::read(&Settings::new("", &job.config));
     let ttls = requested_ttls(&plan, options.fallback_us, catalog);
     if job.operators.iter().any(|operator| ttls.contains_key(&operator.uid)) {

@@ -93,6 +93,29 @@ impl StateBounds {
         bounds(&Lineage::of(plan, None, catalog), catalog)
     }
 
+    /// The TTLs that must not apply, as the uid of a join and a setting. Their side ends while the other goes
+    /// on, so nothing would replace an expired row.
+    pub(crate) fn ttls_of_ended_sides(plan: &JobPlan, catalog: &dyn Catalog) -> Vec<(String, &'static str)> {
+        const SIDES: [(usize, &str); 2] = [(LEFT, "left_state_ttl"), (RIGHT, "right_state_ttl")];
+        let mut operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+        if !operators.any(|operator| SIDES.iter().any(|(_, name)| operator.settings.contains_key(*name))) {
+            return Vec::new();
+        }
+        let lineage = Lineage::of(plan, None, catalog);
+        let ends = ending(&lineage, catalog);
+        let mut found = Vec::new();
+        for (step, _) in lineage.steps.iter().zip(&ends).filter(|(_, ends)| !**ends) {
+            for (side, name) in
+                SIDES.into_iter().filter(|(_, name)| step.operator.settings.contains_key(*name))
+            {
+                if step.inputs.get(side).and_then(|input| input.sender).is_some_and(|sender| ends[sender]) {
+                    found.push((step.operator.uid.to_string(), name));
+                }
+            }
+        }
+        found
+    }
+
     /// The steps whose TTL runs only if it counts running time.
     pub fn timeless_steps(&self) -> BTreeSet<&str> {
         let timeless = self.ttl_inputs.iter().filter(|(_, input)| **input == TtlInput::Timeless);
@@ -123,23 +146,19 @@ fn ttl_input(step: &Step<'_>, ends: bool, gets_time: bool) -> TtlInput {
 }
 
 /// Both sides of a join count running time if one has no watermark, which may not suit the other.
-fn clock_risk(step: &Step<'_>, ends: &[bool], has_time: &[bool]) -> Option<String> {
+fn clock_risk(step: &Step<'_>, has_time: &[bool]) -> Option<String> {
     let Kind::Join(join) = &step.kind else { return None };
     let JoinTiming::Regular { state_ttls } = &join.timing else { return None };
     [(LEFT, "left"), (RIGHT, "right")].into_iter().find_map(|(side, name)| {
         let sender = step.inputs.get(side)?.sender.filter(|_| state_ttls[side].is_some())?;
-        let harm = if ends[sender] {
-            "that input ends, so after one TTL no row finds a partner there"
-        } else if has_time[sender] && is_changing(&step.operator.inputs[side]) {
-            "the steps before it count event time, so after a pause they retract rows that have expired here"
-        } else {
-            return None;
-        };
-        Some(format!(
-            "the rows of its {name} input expire by running time, because the other has no watermark; \
-             {harm}. To keep them, leave out '{name}_state_ttl', or in SQL give that side a STATE_TTL \
-             of '0 s'"
-        ))
+        (has_time[sender] && is_changing(&step.operator.inputs[side])).then(|| {
+            format!(
+                "the rows of its {name} input expire by running time, because the other has no watermark; \
+                 the steps before it count event time, so after a pause they retract rows that have expired \
+                 here. To keep them, leave out '{name}_state_ttl', or in SQL give that side a STATE_TTL of \
+                 '0 s'"
+            )
+        })
     })
 }
 
@@ -164,8 +183,7 @@ fn bounds(lineage: &Lineage<'_>, catalog: &dyn Catalog) -> StateBounds {
         if can_count_running_time(step) {
             ttl_inputs.insert(step.operator.uid.to_string(), ttl_input(step, ends[position], gets_time));
         }
-        clock_risks
-            .extend(clock_risk(step, &ends, &has_time).map(|risk| (step.operator.uid.to_string(), risk)));
+        clock_risks.extend(clock_risk(step, &has_time).map(|risk| (step.operator.uid.to_string(), risk)));
         let has_clock = gets_time || step.operator.counts_running_time();
         let growth = match bound {
             Bound::Inherent => None,

@@ -189,7 +189,7 @@ fn only_an_endless_input_without_a_watermark_needs_running_time() {
         ("a", "a e", false, None),
         ("a", ending, false, None),
         ("timeless", "a e", true, None),
-        ("timeless", ending, true, Some("that input ends")),
+        ("timeless", ending, true, None),
         ("timeless", groups, true, Some("count event time")),
     ] {
         let plan = plan(&format!("SELECT x.v, e.* FROM {left} x JOIN {right} ON x.k = e.k"), "auto");
@@ -199,6 +199,18 @@ fn only_an_endless_input_without_a_watermark_needs_running_time() {
         let found = steps.first().and_then(|uid| bounds.clock_risks.get(*uid));
         assert_eq!(found.is_some(), risk.is_some(), "{left}, {right}");
         assert!(found.zip(risk).is_none_or(|(found, risk)| found.contains(risk)), "{found:?}");
+    }
+}
+
+#[test]
+fn side_of_a_join_that_ends_has_no_ttl() {
+    for stream in ["a", "timeless"] {
+        let query = format!("SELECT x.v FROM {stream} x JOIN (VALUES (1), (2)) AS e(k) ON x.k = e.k");
+        let plan = plan(&query, "auto");
+        let mut operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+        let join = operators.find(|operator| operator.kind == "join").expect("it joins");
+        let has_ttl = ["left_state_ttl", "right_state_ttl"].map(|name| join.settings.contains_key(name));
+        assert_eq!(has_ttl, [true, false], "{stream}");
     }
 }
 
