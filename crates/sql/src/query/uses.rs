@@ -53,8 +53,6 @@ pub struct ColumnUses {
     pub tried: Names,
     /// Those that are tested for equality with a text in quotes.
     pub matched: Names,
-    /// Those for which such a text ends in a blank.
-    pub matched_padded: Names,
     /// The operands of any cast, and of the functions that read or clean a text.
     pub parsed: Names,
     /// Those that are sorted, or whose order decides a result.
@@ -268,9 +266,6 @@ impl ColumnUses {
             } else if others.iter().copied().any(is_computed_text) {
                 self.spelled.extend(names);
             } else if others.iter().copied().any(is_quoted_text) {
-                if others.iter().copied().any(is_padded_text) {
-                    self.matched_padded.extend(names.iter().cloned());
-                }
                 self.matched.extend(names);
             }
         }
@@ -360,11 +355,6 @@ fn is_computed_text(expr: &Expr) -> bool {
         Expr::Function(call) => is_call_of(call, FUNCTIONS_GIVING_TEXT),
         _ => false,
     }
-}
-
-fn is_padded_text(expr: &Expr) -> bool {
-    let Expr::Value(literal) = expr else { return false };
-    matches!(&literal.value, Value::SingleQuotedString(text) if text.ends_with(' '))
 }
 
 fn is_quoted_text(expr: &Expr) -> bool {
