@@ -22,7 +22,7 @@ const READS_MAX: usize = 8;
 
 /// Whether a job may have written dead letters. A restart sets its counters back.
 pub(super) fn may_have_any(job: &v1::JobDetails) -> bool {
-    job.bad_records > 0 || job.restart_count > 0
+    job.bad_records > 0 || job.late_records > 0 || job.restart_count > 0
 }
 
 /// A job with the settings of only those operators that take dead letters, or to whose topics a replay

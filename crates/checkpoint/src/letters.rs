@@ -25,6 +25,8 @@ pub enum LetterClass {
     Expendable,
     /// Bad records that a stream has passed although nobody has allowed their loss. None is deleted.
     Needed,
+    /// Late rows. A healthy stream may have any number, so the oldest are deleted.
+    Late,
 }
 
 impl LetterClass {
@@ -33,6 +35,7 @@ impl LetterClass {
         let top_bits: u64 = match self {
             LetterClass::Expendable => 0b00,
             LetterClass::Needed => 0b10,
+            LetterClass::Late => 0b11,
         };
         (top_bits << 62) | (random >> 3)
     }
@@ -40,6 +43,7 @@ impl LetterClass {
     fn of(segment: &LetterSegment) -> LetterClass {
         match segment.id >> 62 {
             0b10 => LetterClass::Needed,
+            0b11 => LetterClass::Late,
             _ => LetterClass::Expendable,
         }
     }

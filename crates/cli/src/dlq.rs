@@ -38,12 +38,14 @@ pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
     let mut client = connection::connect(&place.coordinator).await?;
     let job_id = jobs::find(&mut client, prefix).await?;
     let job = jobs::details(&mut client, &job_id).await?;
-    let kept = KeptLetters::fetch(&mut client, &job_id).await?;
-    let mut earlier = jobs::list(&mut client).await?;
-    earlier.retain(|other| other.name == prefix && other.job_id != job_id);
-    if !earlier.is_empty() {
-        warning(&format!("Earlier runs of '{prefix}' keep their own letters: `weir list` has their ids."));
-    } else if kept.count < job.dropped_records {
+    let runs = jobs::list(&mut client).await?.into_iter();
+    let others = runs.filter(|other| other.name == prefix && other.job_id != job_id);
+    let other_ids: Vec<String> = others.map(|other| other.job_id).collect();
+    let kept = KeptLetters::fetch_with_runs(&mut client, &job_id, &other_ids).await?;
+    if job.late_records > 0 && kept.count < job.dropped_records.saturating_add(job.late_records) {
+        warning("Not all late rows are kept: only the newest, and none that the job itself reads.");
+    }
+    if kept.count < job.dropped_records {
         warning(&format!(
             "Only {} of {} letters are in {}: see 'dead-letters.keep' in docs/jobs/dead-letters.md.",
             number(kept.count),

@@ -24,7 +24,7 @@ pub(crate) const UNIQUE_KEY_FIELDS: [&str; 2] = ["left_unique_key", "right_uniqu
 pub const WHOLE_HISTORY: i64 = i64::MAX;
 
 /// The columns of the late output.
-const LATE_COLUMNS: [&str; 2] = ["left_row", "right_row"];
+pub const LATE_COLUMNS: [&str; 2] = ["left_row", "right_row"];
 /// The default name of the flag of a temporal join.
 const FLAG_COLUMN: &str = "is_version_uncertain";
 

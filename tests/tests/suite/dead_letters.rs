@@ -512,3 +512,30 @@ fn stream_stops_when_its_letters_are_full_and_goes_on_with_a_larger_bound() {
     work.apply_to(&cluster, &[]);
     eventually("all good rows arrive", || work.published_rows() == 101);
 }
+
+#[test]
+fn late_rows_of_an_earlier_run_are_listed_and_replayed_by_the_name_of_the_job() {
+    let firsts = "
+  - {uid: times, kind: watermark, input: in, column: event_time, time: from_epoch_millis(ms)}
+  - {uid: firsts, kind: first_by_key, input: times, key: [n]}
+  - {uid: numbers, kind: project, input: firsts,";
+    let job = STREAM.replace("\n  - {uid: numbers, kind: project, input: in,", firsts);
+    let (work, cluster) = (Workspace::new(&job, 6), Cluster::start(1, 1));
+    let first = work.submit_to(&cluster, &[]);
+    eventually("the watermark has moved", || work.published_rows() > 1);
+    work.add_input("{\"n\":77,\"ms\":0}\n");
+    cluster.wait_for(&first, " 1 late");
+    succeed(cluster.client(&["cancel", &first]));
+    cluster.wait_for(&first, "CANCELED");
+    let next = Workspace::new(STREAM, 1);
+    next.submit_to(&cluster, &[]);
+
+    let listed = succeed(cluster.client(&["dlq", "list", "trucks"]));
+    assert!(listed.contains("late-row  firsts"), "{listed}");
+    let to = work.path("again.jsonl");
+    succeed(
+        cluster.client(&["dlq", "replay", "trucks", "--code", "late-row", "--rows", "--again", "--to", &to]),
+    );
+    let again = std::fs::read_to_string(to).expect("replayed");
+    assert!(again.lines().count() == 1 && again.contains("\"n\":77"), "{again}");
+}

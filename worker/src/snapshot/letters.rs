@@ -1,5 +1,5 @@
-//! Keeps the dead letters that no sink takes in the job's checkpoint store. The tasks of an attempt on one
-//! worker share a keeper for each class of letters.
+//! Keeps the dead letters and late rows that nothing takes in the job's checkpoint store. The tasks of an
+//! attempt on one worker share a keeper for each class of letters.
 //!
 //! Letters are stored within seconds, before a task answers a checkpoint, and before it reports its end. They
 //! are no state: those that lead up to a failure stay, and a restart may write some again. A store that does
@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, RecordBatch};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -21,11 +23,14 @@ use weir_connector_api::BadRecord;
 use weir_connector_api::dead_letter::Sender;
 use weir_connector_api::json_rows::JsonRows;
 use weir_core::error::report;
-use weir_core::{Clock, JobId, Random};
+use weir_core::{Batch, Clock, JobId, Random};
 use weir_graph::config::LetterOptions;
+use weir_graph::join::LATE_COLUMNS;
+use weir_operators::row_texts;
 
 use super::CheckpointStores;
 
+const LATE_ROW: &str = "late-row";
 /// A segment of this length takes no more letters.
 const SEGMENT_BYTES: usize = 128 << 10;
 /// A segment expires with its first letter, so it takes letters only for this part of their age.
@@ -55,16 +60,32 @@ pub struct LetterKeepers {
     pub expendable: Arc<LetterKeeper>,
     /// Of [`LetterClass::Needed`].
     pub needed: Arc<LetterKeeper>,
+    late: Arc<LetterKeeper>,
 }
 
 impl LetterKeepers {
     /// `keeper` makes that of a class.
     pub fn new(keeper: impl Fn(LetterClass) -> Arc<LetterKeeper>) -> Self {
-        LetterKeepers { expendable: keeper(LetterClass::Expendable), needed: keeper(LetterClass::Needed) }
+        LetterKeepers {
+            expendable: keeper(LetterClass::Expendable),
+            needed: keeper(LetterClass::Needed),
+            late: keeper(LetterClass::Late),
+        }
     }
 
-    fn all(&self) -> [&Arc<LetterKeeper>; 2] {
-        [&self.expendable, &self.needed]
+    fn all(&self) -> [&Arc<LetterKeeper>; 3] {
+        [&self.expendable, &self.needed, &self.late]
+    }
+
+    /// Takes late rows. Beyond the allowance none is encoded, so a flood costs one lock per batch.
+    pub fn keep_late(&self, sender: &Sender, late: &Batch) {
+        for start in (0..late.num_rows()).step_by(CHUNK_LETTERS) {
+            if !self.late.has_allowance(&mut self.late.buffer.lock()) {
+                return;
+            }
+            let chunk = late.slice(start, CHUNK_LETTERS.min(late.num_rows() - start));
+            self.late.keep(sender, late_records(&chunk));
+        }
     }
 
     /// Stores the letters so far, before a checkpoint passes their records.
@@ -140,12 +161,8 @@ impl LetterKeeper {
     pub fn keep(self: &Arc<Self>, sender: &Sender, mut bad: Vec<BadRecord>) -> bool {
         let (now, wall_us) = (self.clock.monotonic(), self.clock.wall_unix_us());
         let mut buffer = self.buffer.lock();
-        if now >= buffer.renewed_at && self.class != LetterClass::Needed {
-            buffer.spent_bytes = buffer.waiting_bytes() as u64;
-            buffer.renewed_at = now + ALLOWANCE_PERIOD;
-        }
         for chunk in bad.chunks_mut(CHUNK_LETTERS) {
-            if buffer.spent_bytes >= self.options.bytes_max {
+            if !self.has_allowance(&mut buffer) {
                 return false;
             }
             chunk.iter_mut().for_each(shorten);
@@ -160,6 +177,15 @@ impl LetterKeeper {
             }
         }
         true
+    }
+
+    fn has_allowance(&self, buffer: &mut Buffer) -> bool {
+        let now = self.clock.monotonic();
+        if now >= buffer.renewed_at && self.class != LetterClass::Needed {
+            buffer.spent_bytes = buffer.waiting_bytes() as u64;
+            buffer.renewed_at = now + ALLOWANCE_PERIOD;
+        }
+        buffer.spent_bytes < self.options.bytes_max
     }
 
     fn open_segment<'b>(&self, buffer: &'b mut Buffer, now: Duration, wall_us: i64) -> &'b mut Segment {
@@ -261,6 +287,20 @@ async fn write_later(keeper: Weak<LetterKeeper>, clock: Arc<dyn Clock>) {
     }
 }
 
+/// A row with a column that has no text form is kept without its original.
+fn late_records(late: &Batch) -> Vec<BadRecord> {
+    // A join has the rows in the column of their side, and a replay needs them as they came.
+    let mut sides = LATE_COLUMNS.iter().filter_map(|name| late.records.column_by_name(name)?.as_struct_opt());
+    let side = sides.find(|side| side.null_count() == 0 && side.num_columns() > 0);
+    let rows = side.map_or_else(|| late.records.clone(), RecordBatch::from);
+    let texts = row_texts(&rows).unwrap_or_default();
+    let record = |row: usize| {
+        let reason = (LATE_ROW, "the row came after the watermark had passed it".to_owned());
+        BadRecord::of_row(reason, texts.get(row).map(Vec::as_slice), late.source_record(row))
+    };
+    (0..late.num_rows()).map(record).collect()
+}
+
 fn shorten(record: &mut BadRecord) {
     record.message.truncate(record.message.floor_char_boundary(MESSAGE_BYTES_MAX));
     if let Some(original) = record.original.as_mut().filter(|original| original.len() > RECORD_BYTES_MAX) {
@@ -270,6 +310,7 @@ fn shorten(record: &mut BadRecord) {
 
 #[cfg(test)]
 mod tests {
+    use arrow_array::{ArrayRef, StringArray, StructArray};
     use weir_checkpoint::MemoryCheckpoints;
     use weir_testkit::FakeClock;
 
@@ -346,6 +387,31 @@ mod tests {
         clock.advance(ALLOWANCE_PERIOD);
         assert!(!keep(&keeper, "last", 1));
         assert_eq!(stored(&keeper).await.concat().matches("first").count(), 1);
+    }
+
+    #[tokio::test]
+    async fn flood_of_late_rows_is_bounded_and_displaces_no_bad_record() {
+        let (first, clock) = keeper(LetterClass::Expendable, None);
+        let keepers = LetterKeepers::new(|class| {
+            let stores = (Arc::clone(&first.store), first.stores.clone());
+            let job = (first.job, first.options.clone());
+            LetterKeeper::new(job, class, stores, Arc::clone(&first.clock), Handle::current())
+        });
+        keep(&keepers.expendable, "broken", 1);
+        for text in ["older", "newer"] {
+            let texts: ArrayRef = Arc::new(StringArray::from(vec![text.repeat(200); 5000]));
+            let rows = RecordBatch::try_from_iter([("text", texts)]).expect("rows");
+            let side: ArrayRef = Arc::new(StructArray::from(rows));
+            let of_join = RecordBatch::try_from_iter([(LATE_COLUMNS[1], side)]).expect("rows");
+            keepers.keep_late(&Sender::new("job", "join", []), &Batch::new(of_join, 0));
+            keepers.settle(STORE_WAIT).await;
+            clock.advance(ALLOWANCE_PERIOD);
+        }
+        let all = stored(&first).await.concat();
+        assert!(all.len() < BYTES_MAX as usize + 1000, "{}", all.len());
+        for part in ["broken", r#""code":"late-row""#, r#""original":"{\"text\":\"newer"#] {
+            assert!(all.contains(part), "{part}");
+        }
     }
 
     #[tokio::test]

@@ -57,6 +57,8 @@ pub struct Places {
     pub letters: Vec<LetterPlace>,
     /// The job, if it was named.
     pub job: Option<SubmittedJob>,
+    /// Its runs by their ids, where the letters are of several. A uid may mean another operator in each.
+    pub runs: BTreeMap<String, SubmittedJob>,
 }
 
 impl Places {
@@ -69,7 +71,7 @@ impl Places {
             (None, Some(job)) => of_job(job)?,
             (None, None) => bail!("name a job file, or the dead letters with --letters"),
         };
-        Ok(Places { letters, job })
+        Ok(Places { letters, job, runs: BTreeMap::new() })
     }
 }
 

@@ -13,7 +13,6 @@ use chrono::{SecondsFormat, Utc};
 use tokio::task::block_in_place;
 use weir_connector_api::{BadRecord, SystemClock};
 use weir_core::Clock;
-use weir_graph::SubmittedJob;
 
 use super::choice::{Choice, Chosen, Filter};
 use super::letter::{Letter, LetterId};
@@ -64,14 +63,7 @@ pub async fn replay(places: &Places, options: &ReplayOptions, counts: &mut Count
         file = Some(opened);
     }
     for place in &places.letters {
-        let mut run = Run {
-            options,
-            place,
-            job: places.job.as_ref(),
-            file: file.as_mut(),
-            counts,
-            records: &mut records,
-        };
+        let mut run = Run { options, place, places, file: file.as_mut(), counts, records: &mut records };
         run.replay().await?;
     }
     if let Some(path) = options.to.as_ref().filter(|_| file.is_some() && counts.replayed() == 0) {
@@ -102,7 +94,7 @@ impl Counts {
 struct Run<'r> {
     options: &'r ReplayOptions,
     place: &'r LetterPlace,
-    job: Option<&'r SubmittedJob>,
+    places: &'r Places,
     file: Option<&'r mut BufWriter<File>>,
     counts: &'r mut Counts,
     /// The records that were replayed for rows that were made of them.
@@ -200,7 +192,8 @@ impl Run<'_> {
                 return self.leave_out("of several lines, which a file of JSON lines cannot hold");
             }
         } else {
-            match self.job.and_then(|job| origin::record(job, &letter, &value)) {
+            let run = letter.job_id.as_ref().and_then(|id| self.places.runs.get(id));
+            match run.or(self.places.job.as_ref()).and_then(|job| origin::record(job, &letter, &value)) {
                 Some(record) => part.records.push(record),
                 None => return self.leave_out("that cannot go back to a topic (--to FILE)"),
             }

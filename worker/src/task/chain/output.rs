@@ -180,6 +180,11 @@ impl Output for ChainOutput<'_> {
                 {
                     self.chain.error.get_or_insert_with(|| detached_watermark::late_rows(&node.uid, source));
                 }
+                if let Some(keepers) = &self.chain.bad_treatment.keepers
+                    && !self.is_connected(tag)
+                {
+                    keepers.keep_late(&node.letters, &batch);
+                }
             }
             OutputTag::DeadLetter
             | OutputTag::Raw
