@@ -20,10 +20,10 @@ mod rewind;
 pub mod rocksdb;
 mod ttl;
 
-pub use budget::{BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget};
+pub use budget::{BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget, FORMER_BUDGET_KEYS};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
 pub use keep_steps::KEEP_STEPS;
-pub use letters::{FAIL_ON_FIRST, KEPT_BYTES_MAX, LetterOptions, costs_data};
+pub use letters::{KEPT_BYTES_MAX, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
 pub use rewind::{REWIND_WATERMARK, asks_for_rewind, latest_plausible_watermark};
 pub(crate) use ttl::TtlOptions;
@@ -156,6 +156,8 @@ const AUTOSCALED_BATCH_TIME: Duration = Duration::from_millis(500);
 /// Whether `name` is a configuration key.
 pub fn is_key(name: &str) -> bool {
     KEYS.iter().any(|key| key.name == name)
+        || [DERIVED_TTL, RUNNING_TIME].contains(&name)
+        || FORMER_BUDGET_KEYS.contains(&name)
         || rocksdb::why_ignored(name).is_some()
         || autoscaler::why_ignored(name).is_some()
         || autoscaler::why_refused(name).is_some()
@@ -190,7 +192,7 @@ pub struct JobOptions {
     pub budget: Option<ErrorBudget>,
     /// `dead-letters.provenance`.
     pub has_provenance: bool,
-    /// `dead-letters.fail-on-first`, its exceptions, and `dead-letters.keep.*`.
+    /// `dead-letters.keep.*`.
     pub letters: LetterOptions,
     /// `state.backend.rocksdb.*`.
     pub rocksdb: rocksdb::RocksOptions,
@@ -355,8 +357,6 @@ mod tests {
             ("dead-letters.budget.share", "0.7 %"),
             ("dead-letters.budget.then", "fail"),
             ("dead-letters.provenance", "false"),
-            ("dead-letters.fail-on-first", "true"),
-            ("dead-letters.tolerated-operators", "clicks, views"),
             ("dead-letters.keep.enabled", "false"),
             ("dead-letters.keep.max-bytes", "2000000"),
             ("dead-letters.keep.max-age", "1 h"),

@@ -89,8 +89,6 @@ fn every_configuration_key_is_spelled() {
     let mut options = default_options();
     (options.has_provenance, options.checkpoints.cpu_percent) = (false, Some(20));
     options.letters = weir_graph::config::LetterOptions {
-        fails_on_first: true,
-        tolerated_uids: vec!["clicks".to_owned()],
         are_kept: false,
         bytes_max: 1 << 20,
         age_max: std::time::Duration::from_secs(60),
@@ -102,7 +100,7 @@ fn every_configuration_key_is_spelled() {
     options.checkpoints.store.extend(endpoints.map(|key| (key.to_owned(), "http://127.0.0.1:1".to_owned())));
     let spelled: Vec<String> = options_to_config(&options).into_keys().collect();
     // Workers get only the outcome of these, in orders and in the plan.
-    let of_coordinator = ["execution.checkpointing.data-inline-threshold", "table.exec.state.running-time"];
+    let of_coordinator = ["execution.checkpointing.data-inline-threshold"];
     // Of the restart strategies only the keys of the chosen one are, and workers get no failover strategy
     // and no key of the planner, of scaling or of a rewind. Those of RocksDB have no default to spell.
     let is_spelled = |name: &str| {

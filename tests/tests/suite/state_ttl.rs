@@ -1,5 +1,5 @@
 //! Keys that are forgotten, in a whole job on real processes that lose a worker: the results are those of a
-//! simple model. Also how a restore treats the derived TTL, and running time.
+//! simple model. Also how a restore treats running time.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use weir_tests::{Cluster, fail, sorted_lines, succeed, until_logged};
+use weir_tests::{Cluster, sorted_lines, succeed, until_logged};
 
 const JOB: &str = r#"
 name: forgetting
@@ -84,42 +84,6 @@ fn c6_forgotten_keys_begin_anew_also_when_a_worker_is_killed() {
     assert_eq!(found.len() - 1, lasts.len());
 }
 
-const SUMS: &str = r#"
-name: sums
-parameters: {input: null}
-operators:
-  - {uid: rows, kind: file_source, path: "${input}", format: json, watch: 1 h, schema: [k BIGINT]}
-  - {uid: sums, kind: group_aggregate, input: rows, key: [k], aggregates: [sum(k) AS n], state_ttl: 1 h}
-  - {uid: total, kind: group_aggregate, input: sums, aggregates: [sum(n) AS total], state_ttl: 1 h}
-  - {uid: out, kind: blackhole, input: total}
-"#;
-
-#[test]
-fn restored_job_keeps_its_choice_of_derived_ttl_and_cannot_change_it() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let [job, input, savepoints] =
-        ["job.yaml", "in", "savepoints"].map(|name| directory.path().join(name).display().to_string());
-    std::fs::create_dir(&input).expect("the directory is ours");
-    std::fs::write(format!("{input}/a.jsonl"), "{\"k\": 1}\n").expect("write the input");
-    std::fs::write(&job, SUMS).expect("write the job");
-    let (cluster, input) = (Cluster::start(1, 4), format!("input={input}"));
-    let key = |value: &str| format!("table.exec.state.derived-ttl={value}");
-    for (first, other, cause) in
-        [("auto", "enabled", "drop its rows"), ("enabled", "disabled", "full changes")]
-    {
-        let id = cluster.submit(&[&job, "-D", &input, "-D", &key(first)], &[]);
-        cluster.wait_for_records(&id, 1);
-        let said = succeed(cluster.client(&["stop", "--savepointPath", &savepoints, &id]));
-        let savepoint = said.split("Path: ").nth(1).expect("a savepoint").trim();
-        let restore = |mode: &str, value: &str| {
-            cluster.client(&["run", mode, &job, "-s", savepoint, "-D", &input, "-D", &key(value)])
-        };
-        succeed(restore("--check", "auto"));
-        let refusal = fail(restore("-d", other));
-        assert!(refusal.contains(cause), "{refusal}");
-    }
-}
-
 const COUNTS: &str = r#"
 name: counts
 parameters: {input: null, disorder: null}
@@ -133,8 +97,7 @@ operators:
 "#;
 
 #[test]
-fn ttl_without_a_watermark_runs_unless_a_restored_job_has_kept_its_rows() {
-    const ENABLED: (&str, &str) = ("table.exec.state.running-time", "enabled");
+fn ttl_without_a_watermark_runs_also_after_a_restore() {
     let directory = tempfile::tempdir().expect("a directory");
     let [job, input, savepoints] =
         ["job.yaml", "in", "savepoints"].map(|name| directory.path().join(name).display().to_string());
@@ -151,8 +114,8 @@ fn ttl_without_a_watermark_runs_unless_a_restored_job_has_kept_its_rows() {
         std::fs::rename(hidden, format!("{input}/{file_count}.jsonl")).expect("move the input");
         until_logged(&printed, row, times);
     };
-    let start = |arguments: &[&str], disorder: &str, keys: &[(&str, &str)]| {
-        let definitions = [&[("input", input.as_str()), ("disorder", disorder)], keys].concat();
+    let start = |arguments: &[&str], disorder: &str| {
+        let definitions = [("input", input.as_str()), ("disorder", disorder)];
         let id = cluster.submit(&[&[job.as_str()], arguments].concat(), &definitions);
         cluster.wait_for(&id, "State      RUNNING");
         // Running time begins when a task first gets its turn, which can be later than that.
@@ -165,24 +128,18 @@ fn ttl_without_a_watermark_runs_unless_a_restored_job_has_kept_its_rows() {
     };
 
     // A drain leaves no watermark to go on from.
-    let id = start(&[], "1 s", &[]);
+    let id = start(&[], "1 s");
     expect_after_pause("+I[7, 1]", 1);
-    let id = start(&["-s", &stop(&["--drain", &id])], "unbounded", &[]);
-    expect_after_pause("+U[7, 2]", 1);
-    let id = start(&["-s", &stop(&[&id])], "unbounded", &[]);
-    expect_after_pause("+U[7, 3]", 1);
-    cluster.wait_for(&id, "the TTL of `counts` expires nothing");
-
-    let id = start(&["-s", &stop(&[&id])], "unbounded", &[ENABLED]);
+    let id = start(&["-s", &stop(&["--drain", &id])], "unbounded");
     std::thread::sleep(Duration::from_millis(500));
     expect_after_pause("+I[7, 1]", 2);
-    // The choice stays without the key, at another parallelism, and with a watermark.
-    let id = start(&["-p", "2", "-s", &stop(&[&id])], "1 s", &[]);
+    // The choice stays at another parallelism, and with a watermark.
+    let id = start(&["-p", "2", "-s", &stop(&[&id])], "1 s");
     expect_after_pause("+I[7, 1]", 3);
     succeed(cluster.client(&["cancel", &id]));
 
     std::fs::remove_dir_all(&input).and_then(|()| std::fs::create_dir(&input)).expect("empty the input");
-    start(&[], "unbounded", &[]);
+    start(&[], "unbounded");
     expect_after_pause("+I[7, 1]", 4);
     expect_after_pause("+I[7, 1]", 5);
 }

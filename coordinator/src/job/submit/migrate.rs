@@ -4,7 +4,7 @@ use prost::Message;
 use weir_checkpoint::Manifest;
 use weir_core::{Problem, Value, data_type};
 use weir_graph::PlannedOperator;
-use weir_graph::config::{DERIVED_TTL, ENABLED, KEEP_STEPS, inherits_derived_ttl};
+use weir_graph::config::{DERIVED_TTL, DISABLED, ENABLED, KEEP_STEPS, RUNNING_TIME, inherits_derived_ttl};
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::Verdict;
 use weir_proto::{convert, v1};
@@ -49,6 +49,27 @@ pub(super) fn keep_derived_ttl(graph: &mut v1::JobGraph, manifest: &Manifest) {
     {
         graph.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
     }
+}
+
+/// Refuses the values of earlier keys that Weir does not follow. A job that has run with one still opens.
+pub(super) fn refuse_old_ttl_values(
+    graph: &v1::JobGraph,
+    manifest: Option<&Manifest>,
+) -> Result<(), Vec<Problem>> {
+    const RETRACTS: &str = "an old result is always retracted: remove this key, and bound the planner's \
+                            steps with 'table.exec.state.changelog-ttl' if you must";
+    const RUNS: &str = "a TTL without a watermark always counts running time: remove this key, and remove \
+                        the TTL to keep the rows";
+    for (key, refused, reason) in [(DERIVED_TTL, ENABLED, RETRACTS), (RUNNING_TIME, DISABLED, RUNS)] {
+        let has_it =
+            |of: &v1::JobGraph| of.config.get(key).is_some_and(|value| value.eq_ignore_ascii_case(refused));
+        let had_it =
+            |of: &Manifest| v1::JobGraph::decode(of.graph.clone()).is_ok_and(|stored| has_it(&stored));
+        if has_it(graph) && !manifest.is_some_and(had_it) {
+            return Err(whole_job(key, reason.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Weir 0.3 stored revisions with its own plan, and ran them with the steps of 0.2 that their state had.
@@ -228,6 +249,20 @@ mod tests {
 
         let edited = upgraded(graph(&[("in", "path", "b"), ("sums", EARLIER_PLAN, "differences")]));
         assert_ne!(in_form_of(&stored, edited), stored);
+    }
+
+    #[test]
+    fn new_job_cannot_choose_the_ttls_of_earlier_releases() {
+        for (key, value, is_refused) in [
+            (DERIVED_TTL, ENABLED, true),
+            (DERIVED_TTL, DISABLED, false),
+            (RUNNING_TIME, DISABLED, true),
+            (RUNNING_TIME, ENABLED, false),
+        ] {
+            let mut job = v1::JobGraph::default();
+            job.config.insert(key.to_owned(), value.to_owned());
+            assert_eq!(refuse_old_ttl_values(&job, None).is_err(), is_refused, "{key}: {value}");
+        }
     }
 
     #[test]

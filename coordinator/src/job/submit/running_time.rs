@@ -2,7 +2,7 @@
 //!
 //! The choice is written into the graph, so every later plan of the job has it. A restored step that counts
 //! running time goes on so, since its rows are dated by it.
-//! Where a TTL has stood still, its user may rely on the rows, and has to ask.
+//! Where a TTL has stood still, its user may rely on the rows, and is warned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use weir_checkpoint::Manifest;
 use weir_core::batch::event_time_index;
 use weir_core::{EventTime, Problem};
 use weir_graph::JobPlan;
-use weir_graph::config::{DISABLED, ENABLED, RUNNING_TIME, RUNNING_TIME_STEPS, listed_steps};
+use weir_graph::config::{RUNNING_TIME_STEPS, listed_steps};
 use weir_graph::state_change::TtlInput;
 
-use super::{PreparedJob, plan, whole_job};
+use super::{PreparedJob, migrate, plan};
 use crate::job::master::CoordinatorContext;
 use crate::job::plans::as_it_was;
 
@@ -29,7 +29,7 @@ struct Past {
 
 impl Past {
     /// Whether running time could expire rows that were kept so far, or rows of an unknown age.
-    fn needs_consent(self) -> bool {
+    fn has_stood_still(self) -> bool {
         let has_run = |input: TtlInput| input == TtlInput::Timed && self.has_watermark;
         !self.counts_running_time && self.input.is_some_and(|input| !has_run(input))
     }
@@ -37,12 +37,13 @@ impl Past {
 
 /// The job with its choice, and the warnings. `manifest` is what it starts from.
 ///
-/// **Errors**: it cannot be planned with that choice.
+/// **Errors**: it cannot be planned with that choice, or asks for the TTLs of an earlier release.
 pub(super) async fn settled(
     job: PreparedJob,
     manifest: Option<&Manifest>,
     context: &CoordinatorContext,
 ) -> Result<(PreparedJob, Vec<Problem>), Vec<Problem>> {
+    migrate::refuse_old_ttl_values(&job.graph, manifest)?;
     let pasts = match manifest {
         Some(manifest) => pasts(&job, manifest, context).await,
         None => BTreeMap::new(),
@@ -59,29 +60,15 @@ pub(super) async fn settled(
             risks.push(risk_of(uid, reason));
         }
     }
-    let choice = job.graph.config.get(RUNNING_TIME).map(|value| value.to_ascii_lowercase());
-    if let Some(first) = timeless.iter().find(|uid| !steps.contains(*uid)) {
-        // All or none: a step that forgets before its input does gets retractions that it cannot match.
-        let needs_consent =
-            timeless.iter().any(|uid| pasts.get(*uid).is_some_and(|past| past.needs_consent()));
-        let obstacle = match choice.as_deref() {
-            Some(ENABLED) => None,
-            Some(DISABLED) => Some(format!("this key is '{DISABLED}'")),
-            _ => needs_consent.then(|| "the job keeps the rows of its checkpoint".to_owned()),
-        };
-        match obstacle {
-            None => steps.extend(&timeless),
-            Some(obstacle) => risks.extend(whole_job(
-                RUNNING_TIME,
-                format!(
-                    "the TTL of '{first}' gets no watermark and expires nothing, since {obstacle}. With this \
-                     key set to '{ENABLED}', it counts running time instead, also after a restore"
-                ),
-            )),
-        }
+    steps.extend(&timeless);
+    for uid in timeless.iter().filter(|uid| pasts.get(**uid).is_some_and(|past| past.has_stood_still())) {
+        let reason = "its TTL gets no watermark, and begins to count running time. Restored rows without a \
+                      time get a whole TTL, and those with an old event time expire at once: remove the TTL \
+                      to keep them";
+        risks.push(risk_of(uid, reason));
     }
     let joins = job.bounds.clock_risks.iter().filter(|(uid, _)| timeless.contains(uid.as_str()));
-    risks.extend(joins.filter(|(uid, _)| steps.contains(uid.as_str())).map(|(uid, risk)| risk_of(uid, risk)));
+    risks.extend(joins.map(|(uid, risk)| risk_of(uid, risk)));
     let mut graph = job.graph.clone();
     graph.config.remove(RUNNING_TIME_STEPS);
     if !steps.is_empty() {
@@ -139,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_ttl_that_has_left_no_time_to_go_on_from_needs_consent() {
+    fn only_a_ttl_that_has_left_no_time_to_go_on_from_has_stood_still() {
         for (input, counts_running_time, has_watermark, expected) in [
             (None, false, false, false),
             (Some(TtlInput::Timeless), true, false, false),
@@ -150,7 +137,7 @@ mod tests {
             (Some(TtlInput::Ends), false, false, true),
         ] {
             let past = Past { input, counts_running_time, has_watermark };
-            assert_eq!(past.needs_consent(), expected, "{past:?}");
+            assert_eq!(past.has_stood_still(), expected, "{past:?}");
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use weir_core::quantity;
-use weir_graph::config::{ENABLED, RUNNING_TIME};
 use weir_graph::state_change::{Growth, StateBounds};
 use weir_proto::v1::JobFinding;
 
@@ -51,8 +50,8 @@ impl StateGrowth {
     pub(super) fn look(&self) -> Option<JobFinding> {
         let stalled = self.stalled.as_ref().map(|uid| {
             format!(
-                "the TTL of `{uid}` expires nothing, since it gets no watermark; restore or apply the job \
-                 with `{RUNNING_TIME}` set to `{ENABLED}` to count running time"
+                "the TTL of `{uid}` expires nothing, since it gets no watermark; stop the job and restore \
+                 it, so that it counts running time"
             )
         });
         stalled.or_else(|| self.of_sizes()).map(|text| Kind::GrowingState.found(text))
@@ -98,7 +97,7 @@ mod tests {
     #[test]
     fn ttl_that_stands_still_is_found_at_once() {
         let text = found(Some(Growth::NoEventTime), TtlInput::Timeless, &[]).expect("it expires nothing");
-        assert!(text.contains("`pairs`") && text.contains(RUNNING_TIME), "{text}");
+        assert!(text.contains("`pairs`") && text.contains("running time"), "{text}");
         assert_eq!(found(None, TtlInput::Timeless, &[]), None, "it counts running time");
     }
 

@@ -7,8 +7,8 @@ use weir_core::Settings;
 
 use super::{Key, duration};
 
-/// Whether the TTL of its input bounds a `changelog`. Planning takes `auto` for `disabled`; a restore
-/// replaces it by the choice of its checkpoint.
+/// Whether the TTL of its input bounds a `changelog`. Only a job whose checkpoint has it enabled may have it
+/// so, because that `changelog` has kept no rows. Planning takes `auto` for `disabled`.
 pub const DERIVED_TTL: &str = "table.exec.state.derived-ttl";
 /// The value of [`DERIVED_TTL`] that turns it on.
 pub const ENABLED: &str = "enabled";
@@ -17,36 +17,18 @@ pub const DISABLED: &str = "disabled";
 const AUTO: &str = "auto";
 /// The TTL of the planner's steps that have no other bound.
 pub const CHANGELOG_TTL: &str = "table.exec.state.changelog-ttl";
-/// With [`ENABLED`], a TTL that has stood still in the restored job begins to count running time.
+/// A key without effect: a TTL that gets no watermark always counts running time.
 pub const RUNNING_TIME: &str = "table.exec.state.running-time";
 /// The uids of the steps that count running time, with commas between them. Every submission sets it anew,
 /// so it is no key for users.
 pub const RUNNING_TIME_STEPS: &str = "table.exec.state.running-time.steps";
 
-pub(super) const KEYS: &[Key] = &[
-    Key {
-        name: DERIVED_TTL,
-        default: AUTO,
-        doc: "Whether the TTL of a step also bounds the \
-              [`changelog` after it](../sql/state-ttl.md#steps-that-the-planner-adds): `enabled` or \
-              `disabled`. With `auto`, a restored job keeps the choice of its checkpoint, and any other \
-              job has it disabled.",
-    },
-    Key {
-        name: CHANGELOG_TTL,
-        default: "0 s",
-        doc: "TTL of the planner's steps that have no other bound, as after a table of upserts. A row that \
-              changes after a longer pause is not retracted. `0 s` keeps rows for ever.",
-    },
-    Key {
-        name: RUNNING_TIME,
-        default: AUTO,
-        doc: "Whether a TTL that gets no watermark \
-              [counts running time](../sql/state-ttl.md#without-a-watermark). With `auto` it does, \
-              unless it has stood still in the job's checkpoint. With `enabled` it always does. With \
-              `disabled` no step begins to.",
-    },
-];
+pub(super) const KEYS: &[Key] = &[Key {
+    name: CHANGELOG_TTL,
+    default: "0 s",
+    doc: "TTL of the planner's steps that have no other bound, as after a table of upserts. A row that \
+          changes after a longer pause is not retracted. `0 s` keeps rows for ever.",
+}];
 
 /// The uids in a value of [`RUNNING_TIME_STEPS`].
 pub fn listed_steps(value: &str) -> BTreeSet<&str> {
@@ -69,7 +51,7 @@ pub(crate) struct TtlOptions {
 impl TtlOptions {
     pub(crate) fn read(settings: &Settings<'_>) -> Self {
         let fallback_us = duration(settings, CHANGELOG_TTL).map(|ttl| ttl.as_micros() as i64);
-        // The submission acts on it.
+        // The submission refuses `disabled`.
         settings.choice(RUNNING_TIME, &[AUTO, ENABLED, DISABLED]);
         TtlOptions {
             running_time_steps: settings.text(RUNNING_TIME_STEPS).unwrap_or_default(),

@@ -248,12 +248,19 @@ pub(super) fn takes(key: &str) -> Option<Takes> {
     if let Some(why) = config::autoscaler::why_ignored(key) {
         return Some(Takes::Ignored(why));
     }
+    if config::FORMER_BUDGET_KEYS.contains(&key) {
+        return Some(Takes::Text);
+    }
     if config::autoscaler::why_refused(key).is_some() {
         // Only its job knows whether the autoscaler is enabled.
         return Some(Takes::Text);
     }
     if let Some(known) = config::KEYS.iter().find(|known| known.name == key) {
         return Some(Takes::Job { is_duration: parse_duration(known.default).is_ok() });
+    }
+    if config::is_key(key) {
+        // A key of an earlier release. Only its job knows whether the value can be followed.
+        return Some(Takes::Job { is_duration: false });
     }
     let own = OWN.iter().find(|(name, _)| *name == key).map(|(_, takes)| *takes);
     let of_flink = OF_FLINK.iter().find(|(starts, _)| starts.iter().any(|start| key.starts_with(start)));
