@@ -20,12 +20,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::places::Places;
 use crate::{BadRecord, Result};
 
+/// The setting by which an operator tells a table of files to keep the rows that it has read first, because
+/// retractions look their keys up again.
+pub const PINNED: &str = "pinned";
+
 /// The properties of a lookup table with given settings.
 #[derive(Clone, Debug)]
 pub struct LookupProperties {
     /// Schema of its rows, with the columns of the key.
     pub schema: SchemaRef,
-    /// Whether a key gives the same rows for as long as a task runs.
+    /// Whether a key gives the same rows for as long as a task runs, at least with [`PINNED`].
     pub is_constant: bool,
 }
 

@@ -72,6 +72,23 @@ async fn files_keep_the_contract_and_are_read_again() {
 }
 
 #[tokio::test]
+async fn changed_file_is_read_again() {
+    let directory = tempfile::tempdir().expect("a test may make a directory");
+    let (path, clock) = (directory.path().join("rows.csv"), Arc::new(FakeClock::default()));
+    let write = |rows: &str| std::fs::write(&path, format!("id,land,name,risk,since\n{rows}"));
+    let table = open("file", &[("path", &path.to_string_lossy())], Arc::clone(&clock));
+    let counts = async || find(table.as_ref(), "de 1 | de 2").await.expect("it answers").0;
+    write("1,de,,,\n").expect("the directory is ours");
+    assert_eq!(counts().await, [1, 0]);
+    std::fs::remove_file(&path).expect("the directory is ours");
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(counts().await, [1, 0], "it is being replaced");
+    write("2,de,,,\n2,de,,,\n").expect("the directory is ours");
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(counts().await, [0, 2]);
+}
+
+#[tokio::test]
 async fn redis_keeps_the_contract_and_is_found_again() {
     let mut server = RedisServer::start();
     let mut connection =

@@ -11,12 +11,12 @@ use std::task::{Context, Poll};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
-use weir_core::batch::CHANGE_COLUMN;
+use weir_core::batch::{CHANGE_COLUMN, is_changing};
 use weir_core::{Batch, ChangeKind, Clock, metric};
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{pair_schema, visible};
 use weir_operator_api::capability::{AsyncResume, Request};
-use weir_operator_api::lookup::{LookupContext, LookupTable};
+use weir_operator_api::lookup::{LookupContext, LookupTable, PINNED};
 use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::KeyIds;
 
@@ -37,9 +37,13 @@ pub fn create(lookup: &weir_graph::lookup::Lookup, context: &OperatorContext) ->
     let factory = context.lookups.0.get(kind.as_str());
     let factory =
         factory.ok_or_else(|| OperatorError::internal(format!("this worker has no table '{kind}'")))?;
+    let mut settings = lookup.table.clone();
+    if kind == "file" && is_changing(&context.inputs[0]) && lookup.keeping.is_wanted != Some(true) {
+        settings.insert(PINNED.to_owned(), weir_core::Value::Bool(true));
+    }
     let table = factory.open(LookupContext {
         uid: context.uid.clone(),
-        settings: lookup.table.clone(),
+        settings,
         key: lookup.right_key.clone(),
         subtask: context.subtask,
         clock: Arc::clone(&context.clock),

@@ -1,11 +1,11 @@
 //! The lookup table `file`: files as `file_source` reads them, held in memory by each subtask.
 //!
 //! It has the settings of `file_source`, and `reload`: after so long the files are read again, before the
-//! next rows are looked up.
+//! next rows are looked up. Without it they are read again when they have changed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -13,7 +13,7 @@ use arrow_select::concat::concat_batches;
 use async_trait::async_trait;
 use tokio::sync::Mutex;
 use weir_connector_api::lookup::{
-    FoundRows, IndexedRows, LookupContext, LookupFactory, LookupProperties, LookupTable,
+    FoundRows, IndexedRows, LookupContext, LookupFactory, LookupProperties, LookupTable, PINNED,
 };
 use weir_connector_api::places::Places;
 use weir_connector_api::{
@@ -23,10 +23,19 @@ use weir_core::batch::is_changing;
 use weir_core::{Settings, SubtaskIndex};
 
 use crate::FileSource;
+use crate::enumerate::{FileToRead, files};
 use crate::settings::SourceSettings;
 
 /// Rows that are decoded before other tasks get the thread.
 const BATCH_ROWS: usize = 8192;
+
+/// How often files on disk are checked for changes, and how long a changed one must have been left alone.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a bucket is listed. Each request is billed.
+const BUCKET_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The files of a table, each with the time of its last change if it is on disk. **Units**: microseconds.
+type Listing = Vec<(FileToRead, Option<i64>)>;
 
 /// Creates lookup tables of files.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +68,10 @@ impl LookupFactory for FileLookup {
 
     fn open(&self, context: LookupContext) -> Result<Arc<dyn LookupTable>> {
         context.settings.get("path").into_iter().try_for_each(weir_connector_api::job_files::check_value)?;
+        let is_in_bucket = self.takes_store_keys(&Settings::new("", &context.settings));
+        let check_interval = if is_in_bucket { BUCKET_CHECK_INTERVAL } else { CHECK_INTERVAL };
         Ok(Arc::new(FileTable {
+            check_interval: (!context.settings.contains_key(PINNED)).then_some(check_interval),
             schema: SourceSettings::of_checked(&context.uid, &context.settings)?.output(),
             reload: Settings::new("", &context.settings).duration("reload"),
             context,
@@ -73,12 +85,59 @@ struct FileTable {
     context: LookupContext,
     schema: SchemaRef,
     reload: Option<Duration>,
-    /// The rows, and when they were read, by the monotonic clock.
-    loaded: Mutex<Option<(IndexedRows, Duration)>>,
+    /// `None` if changes are ignored.
+    check_interval: Option<Duration>,
+    loaded: Mutex<Option<LoadedFiles>>,
     bytes: AtomicUsize,
 }
 
+struct LoadedFiles {
+    rows: IndexedRows,
+    /// What was there just before they were read.
+    listing: Listing,
+    /// When they were read or last checked, by the monotonic clock.
+    seen_at: Duration,
+}
+
 impl FileTable {
+    async fn list(&self) -> Result<Listing> {
+        let settings = SourceSettings::of_checked(&self.context.uid, &self.context.settings)?;
+        let with_time = |file: FileToRead| {
+            let modified = std::fs::metadata(&file.path).and_then(|metadata| metadata.modified()).ok();
+            let since_1970 = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            (file, since_1970.map(|time| time.as_micros() as i64))
+        };
+        let listing = weir_blocking::spawn(move || {
+            files(&settings).map(|all| all.into_iter().map(with_time).collect())
+        });
+        listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
+    }
+
+    /// Whether the files are to be read again.
+    async fn is_stale(&self, loaded: &mut LoadedFiles) -> bool {
+        let now = self.context.clock.monotonic();
+        let age = now.saturating_sub(loaded.seen_at);
+        if let Some(reload) = self.reload {
+            return age >= reload;
+        }
+        if self.check_interval.is_none_or(|interval| age < interval) {
+            return false;
+        }
+        let listing = self.list().await;
+        // A file that is being replaced may be missing or half written, so the old rows serve meanwhile.
+        let now_us = self.context.clock.wall_unix_us();
+        let is_settled = |(_, modified_us): &(FileToRead, Option<i64>)| {
+            modified_us.is_none_or(|time| Duration::from_micros(time.abs_diff(now_us)) >= CHECK_INTERVAL)
+        };
+        match listing {
+            Ok(listing) if listing != loaded.listing && listing.iter().all(is_settled) => return true,
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "a lookup keeps its rows, since it cannot list its files"),
+        }
+        loaded.seen_at = now;
+        false
+    }
+
     /// All rows, and the records that are none.
     async fn read(&self) -> Result<(Vec<RecordBatch>, Vec<BadRecord>)> {
         let LookupContext { uid, settings, clock, .. } = self.context.clone();
@@ -122,10 +181,12 @@ impl LookupTable for FileTable {
 
     async fn prepare(&self) -> Result<Vec<BadRecord>> {
         let mut loaded = self.loaded.lock().await;
-        let age = loaded.as_ref().map(|(_, read_at)| self.context.clock.monotonic().saturating_sub(*read_at));
-        if age.is_some_and(|age| self.reload.is_none_or(|reload| age < reload)) {
+        if let Some(loaded) = loaded.as_mut()
+            && !self.is_stale(loaded).await
+        {
             return Ok(Vec::new());
         }
+        let listing = self.list().await?;
         let (rows, bad) = self.read().await?;
         let (schema, key) = (self.schema(), self.context.key.clone());
         let indexing = weir_blocking::spawn(move || {
@@ -138,13 +199,13 @@ impl LookupTable for FileTable {
         let stopped = |error| OperatorError::internal("indexing a lookup table stopped").because(error);
         let rows = indexing.await.map_err(stopped)??;
         self.bytes.store(rows.size_bytes(), Relaxed);
-        *loaded = Some((rows, self.context.clock.monotonic()));
+        *loaded = Some(LoadedFiles { rows, listing, seen_at: self.context.clock.monotonic() });
         Ok(bad)
     }
 
     async fn find(&self, keys: &RecordBatch) -> Result<FoundRows> {
         match &*self.loaded.lock().await {
-            Some((rows, _)) => rows.find(keys),
+            Some(loaded) => loaded.rows.find(keys),
             None => Err(OperatorError::internal("a lookup table was asked before it was read")),
         }
     }
