@@ -26,7 +26,6 @@ mod broadcast;
 mod corrections;
 mod deletions;
 mod kinds;
-mod over;
 mod prune;
 mod push;
 mod rules;
@@ -172,7 +171,6 @@ impl Resolver<'_> {
                     }
                 }
                 problems.extend(push::complete(&mut resolved, &mut operators).err());
-                over::choose_lead(&mut resolved, &operators);
                 rules::choose_switch(&mut resolved, self.options);
                 rules::choose_wait(&mut resolved, &operators, self.catalog);
                 problems.extend(corrections::complete(&mut resolved, corrected, &operators).err());

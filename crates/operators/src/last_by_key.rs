@@ -2,7 +2,7 @@
 //!
 //! The state of a key is what its newest row is ordered by, not the row. A batch emits at most one row per
 //! key: its newest row, if that is at least as new as all rows before. On a tie the row that came later wins.
-//! With `state_ttl` keys are forgotten: [`forgetting`].
+//! With `state_ttl` keys are forgotten: [`forgetting`]. A row from the future gives way: [`present`].
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::{take_arrays, take_record_batch};
 use weir_core::batch::{event_time_index, event_time_type};
-use weir_core::{Batch, ChangeKind, EventTime, OutputTag};
+use weir_core::{Batch, ChangeKind, Clock, EventTime, OutputTag};
 use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
@@ -22,11 +22,13 @@ use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, Sta
 
 pub(crate) mod forgetting;
 mod order;
+pub(crate) mod present;
 
 use crate::drained::Drained;
 use crate::forgotten::Forgotten;
 use forgetting::{Forgetting, Verdict};
 use order::Order;
+use present::Present;
 
 /// Rows of a batch, each with whether its key is new.
 type ChosenRows = Vec<(u32, bool)>;
@@ -50,6 +52,8 @@ pub fn create(last: &descriptor::LastByKey, context: &OperatorContext) -> Result
         drained: Drained::new(),
         forgotten: Forgotten::new(TOUCHED, context),
         ttl_us: last.state_ttl,
+        clock: order.is_by_event_time(input).then(|| context.clock.clone()),
+        watermark: EventTime::MIN,
         state: KeyedState::new(context.keyed(), layout, keys, Newest { forgetting, order })?,
         forgotten_at_once: context.stores.sizes().forgotten_at_once,
         output: context.output.clone(),
@@ -64,6 +68,9 @@ struct LastByKey {
     drained: Drained,
     forgotten: Forgotten,
     ttl_us: Option<i64>,
+    /// Absent unless rows are ordered by their event time.
+    clock: Option<Arc<dyn Clock>>,
+    watermark: EventTime,
 }
 
 /// What is kept of the newest row of each key.
@@ -110,10 +117,10 @@ impl KeyedColumns for Newest {
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
         let Some(forgetting) = &mut self.forgetting else {
-            return self.order.offer(columns, ids, |_| Verdict::Compared, |_, _, _| {});
+            return self.order.offer(columns, ids, Present::UNKNOWN, |_| Verdict::Compared, |_, _, _| {});
         };
         let verdicts = forgetting.restore(ids, columns[0].as_primitive::<TimestampMicrosecondType>());
-        self.order.offer(&columns[1..], ids, |row| verdicts[row], |_, _, _| {})
+        self.order.offer(&columns[1..], ids, Present::UNKNOWN, |row| verdicts[row], |_, _, _| {})
     }
 
     fn append(&mut self, _ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<bool> {
@@ -150,6 +157,8 @@ impl LastByKey {
     /// Finds the newest row of each key of a batch, if it is at least as new as all before. Returns these
     /// rows in the order in which they came, with whether their keys are new; and the late rows.
     fn choose(&mut self, records: &RecordBatch) -> Result<(ChosenRows, Vec<u32>)> {
+        let now_us = self.clock.as_ref().map(|clock| clock.wall_unix_us());
+        let present = now_us.map_or(Present::UNKNOWN, |now_us| Present::new(self.watermark.0, now_us));
         let mut state = self.state.open();
         state.load(records)?;
         let KeyedMemory { keys, columns: Newest { forgetting, order }, row_of_key, .. } = &mut *state;
@@ -166,12 +175,12 @@ impl LastByKey {
         let columns = order.columns_of(records);
         let late = match forgetting {
             Some(forgetting) => {
-                let late = forgetting.judge(records.columns(), ids);
-                order.offer(&columns, ids, |row| forgetting.verdicts[row], take)?;
+                let late = forgetting.judge(records.columns(), ids, present);
+                order.offer(&columns, ids, present, |row| forgetting.verdicts[row], take)?;
                 late
             }
             None => {
-                order.offer(&columns, ids, |_| Verdict::Compared, take)?;
+                order.offer(&columns, ids, present, |_| Verdict::Compared, take)?;
                 Vec::new()
             }
         };
@@ -228,6 +237,7 @@ impl Operator for LastByKey {
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        self.watermark = self.watermark.max(watermark);
         if self.ttl_us.is_some() {
             self.drained.pass(watermark);
         }
@@ -273,6 +283,7 @@ impl Operator for LastByKey {
         }
         // A job that goes on after a drain begins without a watermark.
         let now = if watermark < EventTime::MAX { watermark } else { EventTime::MIN };
+        self.watermark = now;
         state.columns.forgetting.iter_mut().for_each(|forgetting| forgetting.watermark = now.0);
         Ok(restored.finish()?)
     }

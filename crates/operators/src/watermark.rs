@@ -12,7 +12,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow_array::builder::BooleanBufferBuilder;
 use arrow_array::cast::AsArray;
@@ -43,7 +42,6 @@ use crate::rewind::forget_clocks;
 mod arrival;
 mod lead;
 mod quiet;
-mod senders;
 pub mod tracker;
 
 use arrival::{ArrivalGuard, arrival_times_in};
@@ -481,9 +479,6 @@ impl Operator for Watermark {
         self.finish_restore(out);
         // Watermarks begin here. Of the input's own, only the last one is passed on.
         if watermark == EventTime::MAX {
-            if let Some(guard) = &mut self.guard {
-                guard.settle_until(Duration::MAX, &mut self.tracker);
-            }
             if let Some(last) = self.tracker.at_end() {
                 out.watermark(last);
             }
@@ -492,20 +487,7 @@ impl Operator for Watermark {
         Ok(Progress::Done)
     }
 
-    fn wake_at(&self) -> Option<Duration> {
-        // A pause in a replay is no silence of a split.
-        self.guard.as_ref().filter(|_| self.tracker.ceiling().is_none())?.wake_at()
-    }
-
-    fn on_wake(&mut self, out: &mut dyn Output) -> Result<Progress> {
-        if let Some(guard) = &mut self.guard {
-            guard.settle_until(self.clock.monotonic(), &mut self.tracker);
-        }
-        self.advance(out);
-        Ok(Progress::Done)
-    }
-
-    /// Six numbers per split, and up to two of its senders.
+    /// Six numbers per split.
     fn snapshot(&mut self) -> Result<Vec<StateTable>> {
         let (splits, ended) = self.tracker.snapshot();
         let numbers = |number: fn(&SplitState) -> i64| -> ArrayRef {
@@ -523,19 +505,13 @@ impl Operator for Watermark {
             flags(|split| split.gave_rows),
             flags(|split| split.is_idle),
         ];
-        let mut ended = self.ended.shared_table(vec![Arc::new(Int64Array::from(vec![ended.0]))])?;
-        if let Some(guard) = &self.guard {
-            guard.senders_to_store(&splits).write(&mut ended);
-        }
+        let ended = self.ended.shared_table(vec![Arc::new(Int64Array::from(vec![ended.0]))])?;
         Ok(vec![self.splits.shared_table(columns)?, ended])
     }
 
     fn restore(&mut self, mut tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {
         if planted(planted::WATERMARK_NOT_RESTORED) {
             return Ok(());
-        }
-        if let Some(guard) = &mut self.guard {
-            guard.restore_senders(&tables);
         }
         // A split may have run away while others held the watermark, or before a drain. No restore is refused
         // for that, since no step has kept its time.
@@ -583,14 +559,7 @@ impl SplitTracker for Watermark {
             self.finish_restore(out);
         }
         match (event, &mut self.guard) {
-            (SplitEvent::Backlogged(split), Some(guard)) => guard.on_backlogged(split),
-            (SplitEvent::Finished(split), Some(guard)) => {
-                let has_moved = guard.on_finished(split, &mut self.tracker);
-                // After its last split the watermark stays, so it is sent while the split still counts.
-                if let Some(watermark) = has_moved.then(|| self.tracker.advance()).flatten() {
-                    out.watermark(watermark);
-                }
-            }
+            (SplitEvent::Finished(split), Some(guard)) => guard.on_finished(split),
             (SplitEvent::Waited { .. } | SplitEvent::Unassigned { .. }, _) => self.follow_clock(out),
             _ => {}
         }

@@ -5,9 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use weir_core::{OperatorUid, Value};
 
-use super::{JobPlan, PlannedOperator, Target};
+use super::{JobPlan, PlannedOperator, PlannedRole, Target};
 use crate::OperatorKind;
 use crate::descriptor::SENDER_KEY;
+use crate::notation::duration;
+use crate::over::DEFAULT_LEAD;
 
 impl JobPlan {
     /// The operators that any output of `uid` leads to, nearest first, each with the input that it arrives
@@ -48,15 +50,33 @@ impl JobPlan {
         keys.find(|key| !key.is_empty() && key.iter().all(has_column)).unwrap_or_default()
     }
 
-    /// The operator as a worker creates it: a watermark gets its sender key. That is kept out of the plan,
-    /// which workers of the release before must still be able to read.
+    /// The operator as a worker creates it: a watermark gets its sender key, and an `over` its default lead.
+    /// These are kept out of the plan, which workers of the release before must still be able to read.
     pub fn with_sender_key<'p>(&self, planned: &'p PlannedOperator) -> Cow<'p, PlannedOperator> {
-        if !matches!(planned.read_kind(), Some(OperatorKind::Watermark(_))) {
-            return Cow::Borrowed(planned);
-        }
-        let key = self.sender_key_of(planned).into_iter().map(Value::Text).collect();
-        let mut watermark = planned.clone();
-        watermark.settings.insert(SENDER_KEY.to_owned(), Value::List(key));
-        Cow::Owned(watermark)
+        let setting = match planned.read_kind() {
+            Some(OperatorKind::Watermark(_)) => {
+                let key = self.sender_key_of(planned).into_iter().map(Value::Text).collect();
+                Some((SENDER_KEY, Value::List(key)))
+            }
+            Some(OperatorKind::Over(over)) => self
+                .greatest_disorder_us(&planned.uid)
+                .and_then(|disorder_us| over.default_lead_us(disorder_us))
+                .map(|lead_us| (DEFAULT_LEAD, Value::from(duration(lead_us).as_str()))),
+            _ => None,
+        };
+        let Some((name, value)) = setting else { return Cow::Borrowed(planned) };
+        let mut completed = planned.clone();
+        completed.settings.insert(name.to_owned(), value);
+        Cow::Owned(completed)
+    }
+
+    /// The greatest delay of the watermarks that lead to an operator.
+    fn greatest_disorder_us(&self, uid: &OperatorUid) -> Option<i64> {
+        let disorder_us = |operator: &PlannedOperator| {
+            let OperatorKind::Watermark(strategy) = operator.read_kind()? else { return None };
+            let leads_there = self.downstream_of(&operator.uid).iter().any(|(step, _)| step.uid == *uid);
+            leads_there.then_some(strategy.max_out_of_orderness)
+        };
+        self.operators_in(PlannedRole::Operator).filter_map(disorder_us).max()
     }
 }

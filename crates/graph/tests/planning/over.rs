@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The planned `date_back_after` of a count on arrival over this range, behind a watermark with this delay.
+/// The `date_back_after` of a count on arrival over this range, behind a watermark with this delay.
 fn planned_lead(range: &str, delay: &str, given: Option<&str>) -> Option<Value> {
     let call = Value::from([("call", "count(*) AS n".into()), ("range", range.into())]);
     let settings = [("emit", "on_arrival".into()), ("calls", Value::List(vec![call]))];
@@ -13,7 +13,10 @@ fn planned_lead(range: &str, delay: &str, given: Option<&str>) -> Option<Value> 
     let sink = operator("sink", "out", &["frames"], &[]);
     let planned = plan(&job(1, vec![source(), timed, frames, sink]), &FakeCatalog).expect("it is valid");
     let mut operators = planned.vertices.iter().flat_map(|vertex| &vertex.operators);
-    operators.find_map(|step| step.settings.get("date_back_after").cloned())
+    operators.find_map(|step| {
+        let settings = &planned.with_sender_key(step).settings;
+        settings.get("date_back_after").or(settings.get("default_lead")).cloned()
+    })
 }
 
 #[test]

@@ -16,6 +16,7 @@ use weir_state::{FrozenTable, KeyIds, KeyedMemory, KeyedState, StateTable};
 
 use super::emit_late;
 use crate::last_by_key::forgetting::{Forgetting, Verdict};
+use crate::last_by_key::present::Present;
 
 /// The table of a checkpoint.
 const ARRIVED_KEYS: &str = "arrived-keys";
@@ -67,7 +68,7 @@ impl Operator for FirstByArrival {
         let mut state = self.state.open();
         state.load(&batch.records)?;
         let KeyedMemory { keys, columns, .. } = &mut *state;
-        let late = columns.judge(batch.records.columns(), keys.ids());
+        let late = columns.judge(batch.records.columns(), keys.ids(), Present::UNKNOWN);
         let is_first: BooleanArray =
             columns.verdicts.iter().map(|verdict| Some(*verdict == Verdict::Begins)).collect();
         if !late.is_empty() {

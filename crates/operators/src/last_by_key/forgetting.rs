@@ -17,6 +17,8 @@ use weir_core::batch::EventTimeArray;
 use weir_state::keyed::CopiedColumns;
 use weir_state::{Expiry, KeyedColumns};
 
+use super::present::Present;
+
 /// How a row is treated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
@@ -53,13 +55,16 @@ impl Forgetting {
     }
 
     /// Judges the rows of a batch, given by its columns and keys. Returns the late rows.
-    pub(crate) fn judge(&mut self, columns: &[ArrayRef], ids: &[u32]) -> Vec<u32> {
+    pub(crate) fn judge(&mut self, columns: &[ArrayRef], ids: &[u32], present: Present) -> Vec<u32> {
         let times = columns[self.time_column].as_primitive::<TimestampMicrosecondType>();
         self.verdicts.clear();
         let mut late = Vec::new();
         for (row, id) in ids.iter().enumerate() {
             // A row without a time counts as old as the watermark.
             let time = if times.is_null(row) { self.watermark } else { times.value(row) };
+            if present.displaces(time, self.touched[*id as usize]) {
+                self.touched[*id as usize] = time;
+            }
             let verdict = self.verdict(*id, time);
             match verdict {
                 Verdict::Late => late.push(row as u32),

@@ -15,6 +15,7 @@ use weir_state::keyed::CopiedColumns;
 use weir_state::{ByteColumn, WordRows};
 
 use super::forgetting::Verdict;
+use super::present::Present;
 
 /// The columns of the order, and the newest values of each key.
 pub(super) struct Order {
@@ -74,6 +75,11 @@ impl Order {
         Ok(Order { columns: items.into_iter().map(|(column, _)| column).collect(), newest })
     }
 
+    /// Whether the order is that of event time.
+    pub(super) fn is_by_event_time(&self, input: &SchemaRef) -> bool {
+        matches!(self.newest, Newest::Time(..)) && event_time_index(input) == self.columns.first().copied()
+    }
+
     /// The columns in the table of a checkpoint.
     pub(super) fn table(&self, input: &Schema) -> Vec<weir_state::layout::Column> {
         // An order may have the same column twice.
@@ -99,6 +105,7 @@ impl Order {
         &mut self,
         columns: &[ArrayRef],
         ids: &[u32],
+        present: Present,
         verdict: impl Fn(usize) -> Verdict,
         mut take: impl FnMut(usize, u32, bool),
     ) -> weir_state::Result<()> {
@@ -114,7 +121,7 @@ impl Order {
                     let Some(begins) = begins(row) else { continue };
                     let time = if times.is_null(row) { NULL } else { times.value(row) };
                     let known = &mut newest[*id as usize];
-                    if begins || time >= *known {
+                    if begins || time >= *known || present.displaces(time, *known) {
                         let is_new = begins || *known == UNKNOWN;
                         *known = time;
                         take(row, *id, is_new);

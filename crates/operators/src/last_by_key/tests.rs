@@ -35,6 +35,24 @@ fn check(order_by: &[&str], script: &str, expected: Expect) {
 }
 
 #[test]
+fn row_from_the_future_gives_way_to_the_next_row_that_is_on_time() {
+    for state_ttl in [None, Some(60_000_000)] {
+        let mut runner = runner_with(&[], state_ttl);
+        runner.run("wm 90\nrows a 1 1800000000");
+        assert!(!runner.run("rows a 2 80").contains("+U"), "it is behind the watermark");
+        assert!(runner.run("rows a 3 100").contains("+U a 3 100"));
+        assert!(!runner.run("rows a 4 99").contains("+U"), "the order goes on from the right time");
+        assert!(runner.run("rows a 5 101").contains("+U a 5 101"));
+    }
+}
+
+#[test]
+fn rows_of_a_batch_that_lie_ahead_keep_their_order() {
+    let transcript = runner(&[]).run("rows a 1 1800000000 | a 2 100 | a 3 1790000000");
+    assert!(transcript.contains("+I a 1 1800000000"), "{transcript}");
+}
+
+#[test]
 fn newest_row_of_each_key_leaves_once_per_batch() {
     let script = "rows a 1 10 | b 2 10 | a 3 12 | a 4 11\nrows a 5 11\nrows b 6 10 | c 7 1 | - 8 1\nrows - 9 \
                   2\nwm 20\nend";

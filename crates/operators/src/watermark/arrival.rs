@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow_array::builder::BooleanBufferBuilder;
 use arrow_array::cast::AsArray;
@@ -16,15 +15,10 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{ArrivalTimes, Batch, Clock, EventTime, Provenance, SplitIndex};
 use weir_graph::descriptor::{DISORDER_UNBOUNDED, WatermarkStrategy};
 use weir_operator_api::{OperatorContext, Result};
-use weir_state::StateTable;
 
 use super::lead::{CommonLead, RowTimes};
-use super::senders::{SeenIn, StoredSenders};
-use super::tracker::{SplitState, WatermarkTracker};
+use super::tracker::WatermarkTracker;
 use super::{TimedRows, to_event_time};
-
-/// A split without rows for so long is [settled](CommonLead::settle).
-const SETTLE_AFTER: Duration = Duration::from_secs(2);
 
 /// A split whose past rows claim to have arrived so long before they happened has no real arrival times:
 /// its producer sets a constant timestamp, or its file comes from an archive without dates.
@@ -60,16 +54,11 @@ pub struct ArrivalGuard {
     sender_key: Vec<usize>,
     /// Whether rows say by an expression how far time has come. Some of them may say nothing.
     has_progress: bool,
-    settle_after: Duration,
     clock: Arc<dyn Clock>,
     /// By split; `None` for rows without one.
     splits: BTreeMap<Option<SplitIndex>, SplitClocks>,
     /// The lead of the split that was finished last. Small files could not each learn their own.
     inherited: Option<CommonLead>,
-    /// They count for the splits that have had no rows since the restore.
-    restored_senders: StoredSenders,
-    /// When the unsettled splits will have been silent for long enough, by the monotonic clock.
-    settle_at: BTreeMap<Option<SplitIndex>, Duration>,
 }
 
 impl ArrivalGuard {
@@ -77,20 +66,15 @@ impl ArrivalGuard {
     pub fn new(strategy: &WatermarkStrategy, context: &OperatorContext) -> Result<Option<Self>> {
         let has_watermarks = strategy.max_out_of_orderness != DISORDER_UNBOUNDED;
         let Some(tolerance_us) = strategy.max_clock_lead.filter(|_| has_watermarks) else { return Ok(None) };
-        // An idle split no longer moves the watermark, so it is settled before.
-        let before_idle = strategy.idle_timeout.map(|us| Duration::from_micros(us.unsigned_abs() / 2));
         let sender_key = strategy.sender_key.iter().map(|name| context.output.index_of(name));
         Ok(Some(ArrivalGuard {
             tolerance_us,
             sender_key: sender_key.collect::<Result<_, _>>()?,
             column: strategy.arrival_time.as_ref().map(|name| context.output.index_of(name)).transpose()?,
             has_progress: strategy.progress.is_some(),
-            settle_after: before_idle.map_or(SETTLE_AFTER, |before| before.min(SETTLE_AFTER)),
             clock: context.clock.clone(),
             splits: BTreeMap::new(),
             inherited: None,
-            restored_senders: StoredSenders::default(),
-            settle_at: BTreeMap::new(),
         }))
     }
 
@@ -111,14 +95,8 @@ impl ArrivalGuard {
             }
         };
         let arrivals = arrival_times(&rows.batch, self.column, *has_arrival_times)?;
-        if lead.is_punctual() && !self.has_progress && !is_any_ahead(rows, &arrivals, now_us, tolerance_us) {
-            if lead.lacks_senders() {
-                senders(&rows.batch, &self.sender_key)
-                    .into_iter()
-                    .for_each(|sender| lead.note_sender(Some(sender)));
-            }
+        if !self.has_progress && !is_any_ahead(rows, &arrivals, now_us, tolerance_us) {
             lead.pass_punctual(rows.reached.len(), rows.greatest);
-            self.settle_at.remove(&split);
             return Ok(None);
         }
         let senders = senders(&rows.batch, &self.sender_key);
@@ -133,83 +111,28 @@ impl ArrivalGuard {
             // An expression may run ahead of the event time on purpose.
             let lead_us = (*reached_us).min(*time_us) - arrival_us;
             let sender = senders.get(row).copied();
-            let verdict = lead.judge(RowTimes { reached_us: *reached_us, arrival_us, lead_us, sender });
+            let verdict =
+                lead.judge(RowTimes { reached_us: *reached_us, arrival_us, lead_us, sender }, now_us);
             *reached_us = verdict.reached_us;
             if verdict.is_early {
                 is_early.set_bit(row, true);
             }
         }
-        match lead.is_unsettled() {
-            true => self.settle_at.insert(split, self.clock.monotonic() + self.settle_after),
-            false => self.settle_at.remove(&split),
-        };
         rows.set_reached(reached.into());
         Ok(Some(BooleanArray::new(is_early.finish(), None)).filter(|is_early| is_early.true_count() > 0))
     }
 
-    /// A split has records that wait for their turn, so it is not silent.
-    pub fn on_backlogged(&mut self, split: SplitIndex) {
-        if let Some(settle_at) = self.settle_at.get_mut(&Some(split)) {
-            *settle_at = self.clock.monotonic() + self.settle_after;
-        }
-    }
-
-    /// A split has no more rows. Call it before the tracker hears of that. Returns whether it was settled.
-    pub fn on_finished(&mut self, split: SplitIndex, tracker: &mut WatermarkTracker) -> bool {
-        let was_unsettled = self.settle_at.contains_key(&Some(split));
-        self.settle(Some(split), tracker);
+    /// A split has no more rows.
+    pub fn on_finished(&mut self, split: SplitIndex) {
         if let Some(known) = self.splits.remove(&Some(split)) {
             self.inherited = Some(known.lead.inherited());
         }
-        was_unsettled
     }
 
-    /// A split has no more rows in this round of a rebuild. It is not settled: the next rows may be punctual.
+    /// A split has no more rows in this round of a rebuild.
     pub fn on_at_bound(&mut self, split: SplitIndex) {
         if let Some(known) = self.splits.get(&Some(split)) {
             self.inherited = Some(known.lead.clone().inherited());
-        }
-    }
-
-    /// The punctual senders of these open splits, and of the one that was finished last.
-    pub fn senders_to_store(&self, splits: &[SplitState]) -> StoredSenders {
-        let mut stored = StoredSenders::default();
-        for seen_in in splits.iter().map(|split| SeenIn::Split(split.index)).chain([SeenIn::Finished]) {
-            stored.add(seen_in, self.punctual_senders(seen_in));
-        }
-        stored
-    }
-
-    /// Learns the punctual senders of a checkpoint.
-    pub fn restore_senders(&mut self, tables: &[StateTable]) {
-        self.restored_senders.read(tables);
-    }
-
-    fn punctual_senders(&self, seen_in: SeenIn) -> Vec<u64> {
-        let lead = match seen_in {
-            SeenIn::Split(split) => self.splits.get(&split).map(|known| &known.lead),
-            SeenIn::Finished => self.inherited.as_ref(),
-        };
-        lead.map_or_else(|| self.restored_senders.get(seen_in), CommonLead::punctual_senders)
-    }
-
-    /// When the next split is to be settled, by the monotonic clock.
-    pub fn wake_at(&self) -> Option<Duration> {
-        self.settle_at.values().min().copied()
-    }
-
-    /// Settles the splits that are due at this time of the monotonic clock.
-    pub fn settle_until(&mut self, now: Duration, tracker: &mut WatermarkTracker) {
-        let due = self.settle_at.iter().filter(|(_, settle_at)| **settle_at <= now);
-        for split in due.map(|(split, _)| *split).collect::<Vec<_>>() {
-            self.settle(split, tracker);
-        }
-    }
-
-    fn settle(&mut self, split: Option<SplitIndex>, tracker: &mut WatermarkTracker) {
-        self.settle_at.remove(&split);
-        if let Some(reached_us) = self.splits.get_mut(&split).and_then(|known| known.lead.settle()) {
-            tracker.on_time(split, reached_us);
         }
     }
 
@@ -228,17 +151,11 @@ impl ArrivalGuard {
         let has_arrival_times = 2 * (0..sampled_count).filter(is_plausible).count() > sampled_count;
         let arrival_us = capped(arrival_times(&rows.batch, self.column, has_arrival_times)?.get(0), now_us);
         let resumed = |reached_us| CommonLead::resumed(self.tolerance_us, reached_us, arrival_us);
-        let mut lead = own_us
+        let lead = own_us
             .map(resumed)
             .or_else(|| self.inherited.clone())
             .or_else(|| finished_us.map(resumed).map(CommonLead::inherited))
-            .unwrap_or_else(|| CommonLead::beginning_at(self.tolerance_us, arrival_us));
-        if lead.is_punctual() {
-            let sources = [SeenIn::Split(rows.batch.split), SeenIn::Finished];
-            for sender in sources.into_iter().flat_map(|seen_in| self.punctual_senders(seen_in)) {
-                lead.note_sender(Some(sender));
-            }
-        }
+            .unwrap_or_else(|| CommonLead::new(self.tolerance_us));
         Ok(SplitClocks { lead, has_arrival_times })
     }
 }

@@ -123,7 +123,7 @@ fn buffer_of_one_fast_sender_moves_the_watermark_only_without_a_sender_key() {
         subtask.run(&format!("rows {}\nclock 5", buffer.join(" | ")))
     };
     assert_eq!(reached_with(vec!["received".to_owned()]), Some(NOW));
-    assert_eq!(reached_with(Vec::new()), Some(NOW + 1000));
+    assert_eq!(reached_with(Vec::new()), Some(NOW + 970));
 }
 
 #[test]
@@ -148,13 +148,13 @@ fn only_a_named_arrival_time_makes_dead_letters_of_rows_in_the_past() {
 }
 
 #[test]
-fn short_stream_in_the_future_moves_the_watermark_in_a_pause_and_at_the_end_of_its_file() {
-    let rows = [(NOW + 1000, NOW), (NOW + 1100, NOW)];
-    for (script, expected) in [("clock 1", None), ("clock 2", Some(1100)), ("split finish 0", Some(1100))] {
-        let mut subtask = Subtask::new(&strategy());
-        assert_eq!(subtask.read(&rows), None);
-        assert_eq!(subtask.run(script).map(|reached| reached - NOW), expected, "{script}");
-    }
+fn clock_that_is_a_year_ahead_and_reports_first_makes_no_row_late() {
+    let mut subtask = Subtask::new(&strategy());
+    let start = NOW - 86_400;
+    subtask
+        .read(&Vec::from_iter((0..30).map(|minute| start + 60 * minute).map(|at| (at + 365 * 86_400, at))));
+    assert_eq!(subtask.read(&[(start + 1800, start + 1800)]), Some(start + 1800));
+    assert!(subtask.lateness.iter().all(Option::is_none));
 }
 
 #[test]
@@ -174,10 +174,10 @@ fn rows_of_a_fast_clock_stay_early_in_the_next_file_and_after_a_restore() {
 }
 
 #[test]
-fn fast_clock_that_reports_alone_after_restarts_is_followed_only_if_it_was_the_only_sender() {
+fn fast_clock_that_reports_alone_after_restarts_is_not_followed() {
     let keyed = WatermarkStrategy { sender_key: vec!["received".to_owned()], ..strategy() };
     let night = vec![format!("{} 2", NOW + 9000); 300].join(" | ");
-    for (other_sender, expected) in [(1, NOW + 1), (2, NOW + 9000)] {
+    for other_sender in [1, 2] {
         for (ending, split) in [("", 0), ("split finish 0", 1)] {
             let mut subtask = Subtask::new(&keyed);
             subtask.run(&format!("split add 0\nrows#0 {NOW} {other_sender} | {NOW} 2\n{ending}"));
@@ -189,7 +189,7 @@ fn fast_clock_that_reports_alone_after_restarts_is_followed_only_if_it_was_the_o
                 subtask.run(&format!("split add {split}"));
             }
             let script = format!("rows#{split} {night}\nclock 5\nrows#{split} {} 1", NOW + 1);
-            assert_eq!(subtask.run(&script), Some(expected), "sender {other_sender}, split {split}");
+            assert_eq!(subtask.run(&script), Some(NOW + 1), "sender {other_sender}, split {split}");
         }
     }
 }

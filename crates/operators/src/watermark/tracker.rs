@@ -341,14 +341,6 @@ impl WatermarkTracker {
         self.update_idleness()
     }
 
-    /// Time has come this far in a split, although no rows came.
-    pub fn on_time(&mut self, index: Option<SplitIndex>, reached_us: i64) {
-        if let Some(at) = self.splits.iter().position(|split| split.index == index) {
-            self.raise(at, reached_us);
-            self.align();
-        }
-    }
-
     /// Time has come this far in all splits, idle or not. Returns the watermark, if it has risen.
     pub fn on_time_of_all(&mut self, reached_us: i64) -> Option<EventTime> {
         (0..self.splits.len()).for_each(|at| self.raise(at, reached_us));

@@ -53,8 +53,6 @@ struct Emitter<'a> {
     needed_partitions: Vec<pruning::Need>,
     /// The timestamps that are not cut to their precision.
     whole_times: StoredColumns,
-    /// The longest delay of a watermark among the tables that are scanned so far.
-    disorder_us: i64,
 }
 
 /// A node with the columns of it that are read.
@@ -95,7 +93,6 @@ pub(super) fn emit(
         needed_rows,
         needed_partitions: pruning::needs(plan, roots),
         whole_times: plan.whole_times(&needs)?,
-        disorder_us: 0,
     };
     let (mut steps, mut reads_late) = (Vec::new(), BTreeSet::new());
     for (id, node) in plan.nodes.iter().enumerate() {
@@ -275,8 +272,6 @@ impl<'a> Emitter<'a> {
 
     fn scan(&mut self, step: Step<'_>, name: &str, options: &BTreeMap<String, String>) -> Result<Stream> {
         let (table, needed) = (self.plan.table(name, &BTreeMap::new())?, step.needed);
-        let delay_us = table.watermark.as_ref().map_or(0, |watermark| watermark.delay_us);
-        self.disorder_us = self.disorder_us.max(delay_us);
         let late = self.late_columns.get(name).cloned().unwrap_or_default();
         let stored = table.columns.iter().filter(|column| !matches!(column.origin, Origin::ProcessingTime));
         let (mut stream, mut read) = (Stream::default(), BTreeSet::new());

@@ -34,7 +34,7 @@ fn arrived_at(arrival: i64, rows: Vec<RowTimes>) -> Vec<RowTimes> {
 
 /// How far time has come with these rows, and how many of them are early.
 fn judged(lead: &mut CommonLead, rows: &[RowTimes]) -> (i64, usize) {
-    let verdicts: Vec<Verdict> = rows.iter().map(|row| lead.judge(*row)).collect();
+    let verdicts: Vec<Verdict> = rows.iter().map(|row| lead.judge(*row, row.arrival_us)).collect();
     let reached_us = verdicts.iter().map(|verdict| verdict.reached_us).max().expect("there are rows");
     (reached_us / SECOND, verdicts.iter().filter(|verdict| verdict.is_early).count())
 }
@@ -53,10 +53,9 @@ fn fast_clock_never_sets_the_time_although_it_sends_the_first_row() {
             errors[0] = error;
             let mut lead = CommonLead::new(TOLERANCE);
             for times in fleet(&errors, 0..300) {
-                let verdict = lead.judge(times);
+                let verdict = lead.judge(times, times.arrival_us);
                 assert_eq!(verdict.is_early, times.lead_us > 0);
                 assert!(verdict.reached_us <= times.arrival_us);
-                assert_eq!(lead.settle(), None);
             }
         }
     }
@@ -67,7 +66,6 @@ fn buffer_of_a_fast_clock_does_not_set_the_time() {
     let mut lead = after_a_punctual_hour();
     let buffer = arrived_at(0, fleet(&[8 * HOUR], -240..0));
     assert_eq!(judged(&mut lead, &buffer), (-30, 240));
-    assert_eq!(lead.settle(), None);
 }
 
 #[test]
@@ -77,22 +75,13 @@ fn time_passes_by_arrival_while_only_wrong_clocks_report() {
 }
 
 #[test]
-fn stream_in_local_time_is_followed_and_its_fast_clock_is_not() {
-    let mut errors = [8 * HOUR; 20];
-    errors[0] += 120;
-    let mut lead = CommonLead::new(TOLERANCE);
-    assert_eq!(judged(&mut lead, &fleet(&errors, 0..1)), (8 * HOUR, 7));
-    assert_eq!(judged(&mut lead, &fleet(&errors, 1..101)), (8 * HOUR + 3000, 100));
-    lead.judge(row(8 * HOUR + 3150, 3030));
-    assert_eq!(lead.settle(), None, "a steady lead is not given up in a pause");
-}
-
-#[test]
-fn slow_clock_that_sends_the_first_row_does_not_hold_a_stream_in_local_time() {
-    let mut errors = [8 * HOUR; 20];
-    errors[0] = -20 * YEAR;
-    let (reached, early) = judged(&mut CommonLead::new(TOLERANCE), &fleet(&errors, 0..101));
-    assert_eq!((reached, early), (8 * HOUR + 3000, 11));
+fn stream_in_local_time_is_followed_and_its_wrong_clock_is_not() {
+    for error in [120, 9 * YEAR, -20 * YEAR] {
+        let mut errors = [8 * HOUR; 20];
+        errors[0] += error;
+        let rows = sent_by(&Vec::from_iter(0..20), fleet(&errors, 0..101));
+        assert_eq!(judged(&mut CommonLead::new(TOLERANCE), &rows).0, 8 * HOUR + 3000, "{error}");
+    }
 }
 
 #[test]
@@ -102,40 +91,24 @@ fn stream_that_moves_to_local_time_is_followed_in_the_end() {
 }
 
 #[test]
-fn simulation_is_followed_and_its_stray_row_is_not() {
-    let mut lead = CommonLead::new(TOLERANCE);
-    let mut rows = arrived_at(0, fleet(&[YEAR; 20], 0..121));
+fn simulation_is_followed_for_days_and_its_stray_row_is_not() {
+    let mut rows = arrived_at(0, fleet(&[0; 4], 0..48 * 120 + 1));
     rows.insert(1200, row(9 * YEAR, 0));
-    assert_eq!(judged(&mut lead, &rows), (YEAR + HOUR, 15));
-    lead.judge(row(9 * YEAR, 0));
-    assert_eq!(lead.settle(), Some((YEAR + HOUR) * SECOND));
+    assert_eq!(judged(&mut CommonLead::new(TOLERANCE), &rows).0, 48 * HOUR);
 }
 
 #[test]
-fn simulation_that_overtakes_the_wall_clock_is_followed_soon() {
-    let mut lead = after_a_punctual_hour();
-    let (reached, early) = judged(&mut lead, &arrived_at(0, fleet(&[0; 20], 0..121)));
-    assert_eq!(reached, HOUR);
-    assert!(early < 200, "{early}");
+fn no_leap_of_more_than_a_day_is_followed() {
+    let rows = fleet(&[YEAR; 20], 0..121);
+    assert_eq!(judged(&mut CommonLead::new(TOLERANCE), &rows), (HOUR, rows.len()));
 }
 
 #[test]
-fn last_rows_of_a_short_simulation_are_believed_in_a_pause() {
-    let mut lead = CommonLead::new(TOLERANCE);
-    lead.judge(row(YEAR, 0));
-    assert_eq!(lead.settle(), None, "one row may be that of a wrong clock");
-    lead.judge(row(YEAR + 90, 0));
-    assert_eq!(lead.settle(), Some((YEAR + 90) * SECOND));
-    assert!(lead.judge(row(YEAR + HOUR, 0)).is_early);
-    assert_eq!(lead.settle(), Some((YEAR + HOUR) * SECOND));
-}
-
-#[test]
-fn lead_of_a_clock_that_was_alone_is_given_up_when_the_others_report() {
-    let mut lead = CommonLead::new(TOLERANCE);
-    judged(&mut lead, &fleet(&[120], 0..10));
-    assert!(!lead.is_punctual());
-    assert_eq!(judged(&mut lead, &fleet(&[0, 0, 0, 0, 120], 10..100)).0, 99 * 30);
+fn sender_that_is_alone_from_the_start_sets_the_time_by_its_arrival() {
+    for error in [120, 8 * HOUR, 9 * YEAR] {
+        let rows = sent_by(&[1], fleet(&[error], 0..121));
+        assert_eq!(judged(&mut CommonLead::new(TOLERANCE), &rows), (HOUR, rows.len()));
+    }
 }
 
 #[test]
@@ -151,8 +124,8 @@ fn restored_split_knows_whether_it_was_ahead() {
 #[test]
 fn next_file_has_the_lead_of_the_last_but_not_its_time() {
     let mut lead = CommonLead::new(TOLERANCE);
-    judged(&mut lead, &[row(YEAR + 5, 0); 7]);
-    assert_eq!(judged(&mut lead.inherited(), &[row(YEAR, 0)]), (YEAR, 0));
+    judged(&mut lead, &[row(HOUR + 5, 0); 7]);
+    assert_eq!(judged(&mut lead.inherited(), &[row(HOUR, 0)]), (HOUR, 0));
 }
 
 #[test]
@@ -164,61 +137,36 @@ fn one_sender_never_outweighs_the_others() {
         judged(&mut lead, &sent_by(&[1, 2], fleet(&[0; 2], -120..0)));
         let last_arrival = rows[rows.len() - 1].arrival_us / SECOND;
         assert!(judged(&mut lead, &sent_by(&[1], rows)).0 <= last_arrival);
-        assert_eq!(lead.settle(), None);
     }
 }
 
 #[test]
-fn wrong_clocks_that_disagree_do_not_outweigh_the_others_in_a_night() {
-    for errors in [[HOUR, 2 * HOUR], [9 * YEAR, 120]] {
+fn clocks_with_wrong_dates_do_not_outweigh_the_others_in_a_night() {
+    for errors in [[YEAR, 2 * YEAR], [9 * YEAR, 120]] {
         let mut lead = CommonLead::new(TOLERANCE);
         judged(&mut lead, &sent_by(&[1, 2], fleet(&[0; 2], -120..0)));
         let night = sent_by(&[3, 4], fleet(&errors, 0..1441));
         assert_eq!(judged(&mut lead, &night), (12 * HOUR - 30, night.len()));
-        assert_eq!(lead.settle(), None);
     }
 }
 
 #[test]
-fn sender_that_is_years_ahead_is_not_followed_at_the_start_or_after_a_restore() {
-    let mut fresh = CommonLead::new(TOLERANCE);
-    judged(&mut fresh, &sent_by(&[1], fleet(&[9 * YEAR], 0..2)));
-    assert_eq!(fresh.settle(), None);
+fn sender_that_is_years_ahead_is_not_followed_after_a_restore() {
     let mut resumed = CommonLead::resumed(TOLERANCE, 0, 0);
     assert_eq!(judged(&mut resumed, &sent_by(&[1], fleet(&[9 * YEAR], 0..961))), (8 * HOUR, 961));
-    assert_eq!(resumed.settle(), None);
-}
-
-#[test]
-fn single_row_is_not_believed_in_the_first_pause_of_a_stream_in_local_time() {
-    let mut lead = CommonLead::new(TOLERANCE);
-    judged(&mut lead, &fleet(&[2 * HOUR; 20], 0..1));
-    assert!(lead.judge(row(26 * HOUR, 0)).is_early);
-    assert_eq!(lead.settle(), None);
-}
-
-#[test]
-fn simulation_that_ends_soon_after_overtaking_the_wall_clock_is_believed() {
-    for senders in [&[1][..], &[1, 2, 3]] {
-        let mut lead = CommonLead::beginning_at(TOLERANCE, 0);
-        judged(&mut lead, &sent_by(senders, arrived_at(0, fleet(&[0], -600..101))));
-        assert_eq!(lead.settle(), Some(3000 * SECOND));
-    }
 }
 
 #[test]
 fn buffer_of_a_fast_clock_is_no_simulation_although_each_row_has_its_own_key() {
-    let mut lead = CommonLead::beginning_at(TOLERANCE, -HOUR * SECOND);
-    judged(&mut lead, &fleet(&[0; 20], -120..0));
-    judged(&mut lead, &sent_by(&Vec::from_iter(0..50), arrived_at(0, fleet(&[0], 1..51))));
-    assert_eq!(lead.settle(), None);
+    let buffer = sent_by(&Vec::from_iter(0..50), arrived_at(0, fleet(&[0], 1..51)));
+    assert_eq!(judged(&mut after_a_punctual_hour(), &buffer), (-30, 50));
 }
 
 #[test]
 fn senders_that_move_to_local_time_together_are_followed() {
     let mut lead = CommonLead::new(TOLERANCE);
     judged(&mut lead, &sent_by(&[1, 2], fleet(&[0; 2], -600..0)));
-    assert_eq!(judged(&mut lead, &sent_by(&[1, 2], fleet(&[HOUR; 2], 0..1201))).0, 11 * HOUR);
+    assert_eq!(judged(&mut lead, &sent_by(&[1, 2], fleet(&[HOUR; 2], 0..1202))).0, 11 * HOUR);
 }
 
 proptest! {
@@ -226,7 +174,7 @@ proptest! {
     /// Windows never stall, whatever the arrival times are that a producer has set.
     #[test]
     fn time_keeps_up_with_rows_in_order(
-        gaps in prop::collection::vec(0i64..100, 3000),
+        gaps in prop::collection::vec(0i64..100, 5000),
         offset in -HOUR..HOUR,
         arrival_percent in 0i64..=100,
     ) {
@@ -234,10 +182,11 @@ proptest! {
         let mut time = 0;
         for gap in gaps {
             time += gap;
-            let verdict = lead.judge(row(time + offset, time * arrival_percent / 100));
+            let times = row(time + offset, time * arrival_percent / 100);
+            let verdict = lead.judge(times, times.arrival_us);
             prop_assert!(verdict.reached_us <= (time + offset) * SECOND);
         }
-        // Each row may be a step ahead of the lead that has been learnt from those before.
+        // Time is that of the earliest of the last rows.
         prop_assert!(lead.reached_us >= (time + offset - 2 * HOUR) * SECOND);
     }
 }

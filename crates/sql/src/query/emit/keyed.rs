@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlparser::ast::Ident;
 use weir_core::Value;
 use weir_graph::call::aggregate::FUNCTIONS;
-use weir_graph::over::DEFAULT_LEAD_MIN_US;
 
 use super::lateness::result_key;
 use super::stream::{Stream, Wanted, time_column};
@@ -301,7 +300,8 @@ impl Emitter<'_> {
             ("state_ttl", lifetime(ttl_us)),
         ];
         settings.extend(functions.into_iter().chain(self.allowed_lateness(step)));
-        settings.extend(date_back_after(over, self.disorder_us));
+        let lead_us = over.date_back_after_us.filter(|_| over.skips_watermark);
+        settings.extend(lead_us.map(|lead_us| ("date_back_after", duration(lead_us))));
         stream.uid = self.add("over", &[&input.uid], settings);
         if step.node.facts.is_corrected {
             stream = Stream { keys: Vec::new(), result_key: partition, ..stream };
@@ -541,18 +541,6 @@ fn running(function: &'static str, partition: &[Scalar], time: &str, column: &st
         skips_watermark: false,
         date_back_after_us: None,
     }
-}
-
-/// The setting `date_back_after`. By default, no row within the declared disorder is taken for a wrong clock.
-fn date_back_after(over: &Over, disorder_us: i64) -> Option<(&'static str, Value)> {
-    let ranges = over.calls.iter().filter_map(|(_, frame)| match frame {
-        Frame::Range(length_us) => *length_us,
-        Frame::RangeBefore(from_us, to_us) => Some(from_us.unwrap_or(*to_us)),
-        Frame::Rows(_) | Frame::RowsBefore(..) => None,
-    });
-    let default_us = ranges.max().map(|length_us| length_us.max(disorder_us).max(DEFAULT_LEAD_MIN_US));
-    let lead_us = over.date_back_after_us.or(default_us).filter(|_| over.skips_watermark)?;
-    Some(("date_back_after", duration(lead_us)))
 }
 
 /// The setting that gives a call of `over` its frame.
