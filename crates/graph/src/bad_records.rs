@@ -1,7 +1,7 @@
 //! Decides whether a job may leave bad records out. A job that ends may not, because its success says that
 //! its result is complete. A stream makes no such claim, and passes stray bad records. Pure.
 
-use crate::config::{BudgetAction, ErrorBudget};
+use crate::config::ErrorBudget;
 use crate::plan::PlannedRole;
 use crate::rules::rule_sources;
 use crate::{JobPlan, PlannedOperator};
@@ -17,9 +17,5 @@ pub fn needs_every_record(plan: &JobPlan, is_bounded: impl Fn(&PlannedOperator) 
     let vertices = plan.vertices.iter().filter(|vertex| !of_rules.contains(&vertex.id));
     let operators = vertices.flat_map(|vertex| &vertex.operators);
     let mut sources = operators.filter(|operator| operator.role == PlannedRole::Source);
-    plan.options.budget.is_none_or(allows_no_bad_record) && sources.all(is_bounded)
-}
-
-fn allows_no_bad_record(budget: ErrorBudget) -> bool {
-    budget.percent == 0.0 && budget.bad_records_min == 1 && budget.then == BudgetAction::Fail
+    plan.options.budget.is_none_or(ErrorBudget::allows_no_bad_record) && sources.all(is_bounded)
 }

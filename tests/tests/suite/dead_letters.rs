@@ -338,10 +338,12 @@ fn kept_letters_are_stored_before_a_checkpoint_passes_their_records() {
 
 #[test]
 fn fatal_first_bad_record_is_kept_and_no_row_behind_it_is_published() {
-    let (work, cluster) = (Workspace::new(&format!("{JOB}{LETTERS}"), 6), Cluster::start(1, 2));
-    let job = work.submit_to(&cluster, &[("dead-letters.fail-on-first", "true")]);
+    let budget = "dead_letters: {budget: {share: 0%, min_bad_records: 1, then: fail}}";
+    let stream = JOB.replace("format: json, rate", "watch: 1 s, format: json, rate") + budget;
+    let (work, cluster) = (Workspace::new(&stream, 6), Cluster::start(1, 2));
+    let job = work.submit_to(&cluster, &[]);
     let info = cluster.wait_for(&job, "FAILED");
-    assert!(info.contains("'tens' met a bad record at ") && info.contains("input.jsonl:4"), "{info}");
+    assert!(info.contains("'tens' met a bad record"), "{info}");
     assert_eq!(kept(&cluster, &job), ["1 bad-record-expression"]);
     assert!(files_below(Path::new(&work.path("out"))).is_empty());
 }
@@ -351,7 +353,7 @@ fn task_that_stores_its_letters_in_a_bucket_reports_its_failure_before_its_reade
     let across_workers = r#"
 name: trucks
 parameters: {input: null, output: null}
-config: {dead-letters.fail-on-first: true}
+dead_letters: {budget: {share: 0%, min_bad_records: 1, then: fail}}
 operators:
   - {uid: in, kind: file_source, path: "${input}*", watch: 100 ms, format: json, schema: [n BIGINT]}
   - {uid: out, kind: file_sink, input: in, path: "${output}", format: json, parallelism: 2}

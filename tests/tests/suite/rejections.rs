@@ -74,11 +74,12 @@ fn last_line_has_the_most_frequent_reason_of_dropped_records() {
 #[test]
 fn script_that_wants_parse_errors_to_fail_is_told_the_setting() {
     let (lines, strict) = ("{\"s\": \"1\"}\ntwo\n", ", 'json.ignore-parse-errors' = 'false'");
-    let setting = "SET 'dead-letters.fail-on-first' = 'true'";
+    let setting = "SET 'dead-letters.budget.share' = '0%'; SET 'dead-letters.budget.min-bad-records' = '1'; \
+                   SET 'dead-letters.budget.then' = 'fail'";
     let (has_succeeded, said) = outcome(lines, ("", strict), INSERT);
     assert!(!has_succeeded && said.contains("met a bad record at "), "{said}");
     let (has_succeeded, said) = outcome(lines, ("", strict), &format!("{DROP_ALL} {INSERT}"));
     assert!(has_succeeded && said.contains(setting), "{said}");
     let (has_succeeded, said) = outcome(lines, ("", strict), &format!("{setting}; {INSERT}"));
-    assert!(!has_succeeded && said.contains("in.json:2, and") && !said.contains(setting), "{said}");
+    assert!(!has_succeeded && said.contains("in.json:2") && !said.contains(setting), "{said}");
 }

@@ -93,6 +93,10 @@ impl Master {
         }
         let (now, now_unix_us) = (self.now(), self.wall_unix_us());
         let Some(budget) = &mut self.budget else { return };
+        // The task has failed at the record itself, which says more than the budget could.
+        if reported == Some(TaskState::Failed) && budget.budget().allows_no_bad_record() {
+            return;
+        }
         let change = budget.judge(now);
         let (recent, allowed, is_spent) = (budget.recent(), *budget.budget(), budget.is_spent());
         let sentence = sentence(&recent, allowed.percent, allowed.window);

@@ -16,6 +16,12 @@ const WINDOW: &str = "dead-letters.budget.window";
 const THEN: &str = "dead-letters.budget.then";
 const LEAST: &str = "dead-letters.budget.min-bad-records";
 
+const FAIL_ON_FIRST: &str = "dead-letters.fail-on-first";
+const TOLERATED: &str = "dead-letters.tolerated-operators";
+/// Keys of Weir 0.3, which stored jobs have. They are converted to a budget where one says the same.
+pub const FORMER_BUDGET_KEYS: [&str; 2] = [FAIL_ON_FIRST, TOLERATED];
+
+const WINDOW_DEFAULT: Duration = Duration::from_secs(600);
 const ALARM: &str = "alarm";
 const FAIL: &str = "fail";
 /// Spelled instead of a share: there is no budget.
@@ -26,7 +32,7 @@ pub(super) const KEYS: &[Key] = &[
         name: BUDGET_SHARE,
         default: NONE,
         doc: "The error budget: the share of records that may be bad (`0 %` to `100 %`). With `none`, a job \
-              that ends fails at a bad record that no sink takes, and a stream goes on.",
+              that ends fails at a bad record that no sink takes, and a stream when most are bad.",
     },
     Key { name: WINDOW, default: "10 min", doc: "The time over which the share is measured (from 1 s)." },
     Key {
@@ -64,9 +70,25 @@ pub struct ErrorBudget {
 }
 
 impl ErrorBudget {
+    const NO_BAD_RECORD: ErrorBudget =
+        ErrorBudget { percent: 0.0, window: WINDOW_DEFAULT, then: BudgetAction::Fail, bad_records_min: 1 };
+
+    /// Whether the first bad record fails the job.
+    pub fn allows_no_bad_record(self) -> bool {
+        ErrorBudget { window: WINDOW_DEFAULT, ..self } == ErrorBudget::NO_BAD_RECORD
+    }
+
     /// Reads the keys; `None` without a share. Problems are recorded in `settings`.
     pub(super) fn read(settings: &Settings<'_>) -> Option<ErrorBudget> {
-        let window = duration(settings, WINDOW).unwrap_or(Duration::from_secs(600));
+        let fails_on_first = settings.boolean(FAIL_ON_FIRST) == Some(true);
+        // A budget has no exceptions.
+        let has_exceptions = settings.text(TOLERATED).is_some_and(|uids| !uids.trim().is_empty());
+        let former = (fails_on_first && !has_exceptions).then_some(ErrorBudget::NO_BAD_RECORD);
+        ErrorBudget::read_own_keys(settings).or(former)
+    }
+
+    fn read_own_keys(settings: &Settings<'_>) -> Option<ErrorBudget> {
+        let window = duration(settings, WINDOW).unwrap_or(WINDOW_DEFAULT);
         if window < Duration::from_secs(1) {
             settings.problem(WINDOW, "must be a second or longer");
         }

@@ -1,5 +1,4 @@
-//! The keys that say what a task does with a bad record: keep it in the checkpoint store, or fail. Part of
-//! `config.rs`.
+//! The keys that say which dead letters a task keeps in the checkpoint store. Part of `config.rs`.
 
 use std::time::Duration;
 
@@ -9,9 +8,6 @@ use super::{Key, duration, spelled};
 use crate::geofence::Fence;
 use crate::rules::{REFUSED, SWITCHED_OFF, Version};
 
-/// The key that makes the first bad record fatal.
-pub const FAIL_ON_FIRST: &str = "dead-letters.fail-on-first";
-const TOLERATED: &str = "dead-letters.tolerated-operators";
 const ENABLED: &str = "dead-letters.keep.enabled";
 /// The key that bounds the kept letters of a run.
 pub const KEPT_BYTES_MAX: &str = "dead-letters.keep.max-bytes";
@@ -20,18 +16,6 @@ const AGE_MAX: &str = "dead-letters.keep.max-age";
 const DAY: Duration = Duration::from_secs(86_400);
 
 pub(super) const KEYS: &[Key] = &[
-    Key {
-        name: FAIL_ON_FIRST,
-        default: "false",
-        doc: "Whether the first bad record fails the job, also a stream or a job with a sink for its \
-              letters. No checkpoint passes that record.",
-    },
-    Key {
-        name: TOLERATED,
-        default: "",
-        doc: "The uids of operators, separated by commas, to which `dead-letters.fail-on-first` does not \
-              apply.",
-    },
     Key {
         name: ENABLED,
         default: "true",
@@ -60,10 +44,6 @@ pub fn costs_data(code: &str) -> bool {
 /// What a task does with bad records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LetterOptions {
-    /// `dead-letters.fail-on-first`.
-    pub fails_on_first: bool,
-    /// `dead-letters.tolerated-operators`.
-    pub tolerated_uids: Vec<String>,
     /// `dead-letters.keep.enabled`.
     pub are_kept: bool,
     /// `dead-letters.keep.max-bytes`.
@@ -74,13 +54,7 @@ pub struct LetterOptions {
 
 impl Default for LetterOptions {
     fn default() -> Self {
-        LetterOptions {
-            fails_on_first: false,
-            tolerated_uids: Vec::new(),
-            are_kept: true,
-            bytes_max: 16 << 20,
-            age_max: 7 * DAY,
-        }
+        LetterOptions { are_kept: true, bytes_max: 16 << 20, age_max: 7 * DAY }
     }
 }
 
@@ -93,11 +67,7 @@ impl LetterOptions {
             settings.problem(AGE_MAX, format!("must be 1 s to 365 d; '{ENABLED}' switches keeping off"));
         }
         let bytes_max = settings.integer(KEPT_BYTES_MAX, 1 << 20..=256 << 20);
-        let tolerated = settings.text(TOLERATED).unwrap_or_default();
-        let tolerated_uids = tolerated.split(',').map(str::trim).filter(|uid| !uid.is_empty());
         LetterOptions {
-            fails_on_first: settings.boolean(FAIL_ON_FIRST).unwrap_or(default.fails_on_first),
-            tolerated_uids: tolerated_uids.map(str::to_owned).collect(),
             are_kept: settings.boolean(ENABLED).unwrap_or(default.are_kept),
             bytes_max: bytes_max.map_or(default.bytes_max, |bytes| bytes as u64),
             age_max,
@@ -108,8 +78,6 @@ impl LetterOptions {
     pub(super) fn to_config(&self) -> impl Iterator<Item = (&'static str, String)> {
         let all = |options: &LetterOptions| {
             [
-                (FAIL_ON_FIRST, options.fails_on_first.to_string()),
-                (TOLERATED, options.tolerated_uids.join(",")),
                 (ENABLED, options.are_kept.to_string()),
                 (KEPT_BYTES_MAX, options.bytes_max.to_string()),
                 (AGE_MAX, spelled(options.age_max)),

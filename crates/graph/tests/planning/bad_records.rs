@@ -20,3 +20,16 @@ fn only_a_job_that_ends_and_allows_no_bad_record_needs_every_record() {
     assert!(!needs_all(&no_bad_record[..2], true), "an alarm lets the job go on");
     assert!(!needs_all(&[("share", SHARE_OF_REPLAYS)], true));
 }
+
+#[test]
+fn stored_keys_for_the_first_bad_record_become_a_budget_where_one_says_the_same() {
+    let allows_none = |keys: &[(&str, &str)]| {
+        let mut job = job(1, vec![source(), operator("out", "out", &["src"], &[])]);
+        job.config.extend(keys.iter().map(|(key, value)| (format!("dead-letters.{key}"), (*value).into())));
+        plan(&job, &FakeCatalog).unwrap().options.budget.map(|budget| budget.allows_no_bad_record())
+    };
+    assert_eq!(allows_none(&[("fail-on-first", "true")]), Some(true));
+    assert_eq!(allows_none(&[("fail-on-first", "false")]), None);
+    assert_eq!(allows_none(&[("fail-on-first", "true"), ("tolerated-operators", "src")]), None);
+    assert_eq!(allows_none(&[("fail-on-first", "true"), ("budget.share", "1 %")]), Some(false));
+}

@@ -95,7 +95,9 @@ impl<'p> Stepper<'p> {
                 parts.push((body, Arc::clone(counters)));
             }
             let mut chain = Chain::new(&vertex.operators, parts, clock.clone(), 0);
-            chain.treat_bad(&plan.options.letters, None);
+            if plan.options.budget.is_some_and(|budget| budget.allows_no_bad_record()) {
+                chain.refuse_bad_records();
+            }
             let channels = Vec::from_iter(plan.inputs_of(vertex.id));
             let valve = WatermarkValve::new(channels.len());
             tasks.push(Task { chain, metrics, channels, valve, inbox: VecDeque::new(), has_ended: false });

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_connector_spec::{Draft, Kind, NEEDED_ROWS, OwnTable, SqlTable, check};
 use weir_core::Value;
 use weir_graph::JobOptions;
-use weir_graph::config::FAIL_ON_FIRST;
+use weir_graph::config::ErrorBudget;
 
 use super::{add, declared, metadata, retyped, scan, set_parallelism, with_hints};
 use crate::catalog::{Origin, Table, TableColumn, Watermark};
@@ -29,12 +29,15 @@ const PROGRESS: &str = "$progress";
 
 /// Whoever writes `'ignore-parse-errors' = 'false'` expects the job to fail, as Flink's does.
 fn warn_of_parse_errors(table: &Table, settings: &SessionSettings, job: &mut JobBuilder) {
-    let is_fatal = || JobOptions::read(&settings.job_config(), &mut Vec::new()).letters.fails_on_first;
+    let budget = || JobOptions::read(&settings.job_config(), &mut Vec::new()).budget;
+    let is_fatal = || budget().is_some_and(ErrorBudget::allows_no_bad_record);
     for (key, (value, position)) in &table.options {
         if key.ends_with(".ignore-parse-errors") && value.eq_ignore_ascii_case("false") && !is_fatal() {
             let reason = format!(
                 "table '{}': '{key}' = 'false' does not fail the job if that is a stream, or has an error \
-                 budget or a table for dead letters. To fail as Flink does, SET '{FAIL_ON_FIRST}' = 'true'",
+                 budget or a table for dead letters. To fail as Flink does, \
+                 SET 'dead-letters.budget.share' = '0%'; SET 'dead-letters.budget.min-bad-records' = '1'; \
+                 SET 'dead-letters.budget.then' = 'fail'",
                 table.name
             );
             job.warn(SqlProblem::new(*position, reason));

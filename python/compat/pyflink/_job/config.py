@@ -11,8 +11,6 @@ from typing import Any
 PARALLELISM = "parallelism.default"
 CHECKPOINT_INTERVAL = "execution.checkpointing.interval"
 RESTART_STRATEGY = "restart-strategy.type"
-FAIL_ON_BAD_RECORD = "dead-letters.fail-on-first"
-TOLERATED_OPERATORS = "dead-letters.tolerated-operators"
 HAS_SECRETS = "python.has-secrets"
 STATEMENT_UID = "python.statement-uid"
 RUNTIME_MODE = "execution.runtime-mode"

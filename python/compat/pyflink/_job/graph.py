@@ -79,9 +79,6 @@ class Operator(Node):
     planned_uid: str | None = None
     statement: Statement | None = None
 
-    def ignores_parse_errors(self) -> bool:
-        return self.settings.get("convert") == "flink_or_null"
-
 
 @dataclass(eq=False)
 class Call(Node):

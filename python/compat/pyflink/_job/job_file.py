@@ -62,7 +62,7 @@ def plan(job: Job) -> str:
 
 def _document(jobs: Sequence[Job], lowering: _Lowering) -> dict[str, Any]:
     name = " + ".join(dict.fromkeys(job.name for job in jobs)).encode()[:_NAME_BYTES_MAX].decode(errors="ignore")
-    config = lowering.bad_record_config() | _shared_config(jobs)
+    config = _shared_config(jobs)
     operators = lowering.operators()
     if all(str(job.config.get(keys.HAS_SECRETS)).lower() == "false" for job in jobs):
         # The graph keeps its settings, since a later job of the program may have secrets.
@@ -174,12 +174,6 @@ class _Lowering:
         if not self._is_local and keys.PARALLELISM not in self._jobs[node].config:
             return _parallelism(node) == _parallelism(before)
         return (_parallelism(node) or default) == (_parallelism(before) or default)
-
-    def bad_record_config(self) -> dict[str, Any]:
-        """As in Flink, a record that cannot be read or written fails the job, unless its source is to skip such."""
-        operators = (node for node in self._uids if isinstance(node, Operator))
-        lenient = [self._uids[operator] for operator in operators if operator.ignores_parse_errors()]
-        return {keys.FAIL_ON_BAD_RECORD: True} | ({keys.TOLERATED_OPERATORS: ",".join(lenient)} if lenient else {})
 
     def operators(self) -> list[dict[str, Any]]:
         operators = []

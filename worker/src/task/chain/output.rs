@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use weir_connector_api::{BadRecord, OperatorMetrics, Registry, SplitEvent};
 use weir_core::{Batch, ErrorDomain, EventTime, OperatorUid, StreamElement, VertexId};
 use weir_graph::bad_records::needs_every_record;
-use weir_graph::config::{BUDGET_SHARE, FAIL_ON_FIRST, KEPT_BYTES_MAX, LetterOptions, costs_data};
+use weir_graph::config::{BUDGET_SHARE, ErrorBudget, KEPT_BYTES_MAX, costs_data};
 use weir_graph::{JobPlan, PlannedOperator, Target};
 use weir_operator_api::{Output, OutputTag};
 
@@ -26,10 +26,7 @@ const LETTERS_FULL: &str = "dead-letters-full";
 /// What becomes of bad and late records, apart from their outputs.
 #[derive(Default)]
 pub(super) struct BadTreatment {
-    is_fatal: bool,
-    /// The operators whose bad records are never fatal.
-    tolerated_uids: Vec<String>,
-    /// The operators whose bad records are fatal unless a sink takes them, because the job ends.
+    /// The operators whose bad records are fatal unless a sink takes them.
     strict_uids: Vec<OperatorUid>,
     /// The operators of a stream whose kept letters must not be discarded.
     needed_uids: Vec<OperatorUid>,
@@ -51,15 +48,18 @@ impl Chain {
         self.check()
     }
 
-    /// Says whether a bad record fails the task, and who keeps those that no sink takes.
-    pub fn treat_bad(&mut self, options: &LetterOptions, keepers: Option<LetterKeepers>) {
-        self.bad_treatment.is_fatal = options.fails_on_first;
-        self.bad_treatment.tolerated_uids.clone_from(&options.tolerated_uids);
+    /// Says who keeps the bad records and late rows that nothing takes.
+    pub(crate) fn keep_letters_in(&mut self, keepers: Option<LetterKeepers>) {
         self.bad_treatment.keepers = keepers;
     }
 
+    /// Lets any bad record that nothing takes fail the chain, as in a run of `weir test` that allows none.
+    pub fn refuse_bad_records(&mut self) {
+        self.bad_treatment.strict_uids = self.nodes.iter().map(|node| node.uid.clone()).collect();
+    }
+
     /// Lets a bad record that nothing takes fail the task: at once if the job needs every record, and else
-    /// when its letter cannot be kept. An error budget allows its loss.
+    /// when its letter cannot be kept. An error budget above zero allows its loss.
     pub(crate) fn refuse_lost_records(&mut self, plan: &JobPlan, vertex: VertexId, registry: &Registry) {
         let ignores_parse_errors = |operator: &PlannedOperator| {
             let source = registry.describe_source(&operator.kind, &operator.settings);
@@ -68,7 +68,9 @@ impl Chain {
         let operators = plan.vertices[vertex.index()].operators.iter();
         let strict = operators.filter(|operator| !ignores_parse_errors(operator));
         let uids = strict.map(|operator| operator.uid.clone()).collect();
-        if needs_every_record(plan, |source| registry.is_source_bounded(&source.kind, &source.settings)) {
+        if plan.options.budget.is_some_and(ErrorBudget::allows_no_bad_record)
+            || needs_every_record(plan, |source| registry.is_source_bounded(&source.kind, &source.settings))
+        {
             self.bad_treatment.strict_uids = uids;
         } else if plan.options.budget.is_none() {
             self.bad_treatment.needed_uids = uids;
@@ -108,21 +110,16 @@ impl Chain {
 }
 
 /// The task fails here, and not the error budget later: by then a checkpoint could have passed the record.
-fn fatal(operator: &OperatorUid, record: &BadRecord, fails_on_first: bool) -> TaskError {
+fn fatal(operator: &OperatorUid, record: &BadRecord) -> TaskError {
     let position = record.position.map(|position| format!(":{position}")).unwrap_or_default();
     let place = record.source.as_ref().map(|source| format!(" at {source}{position}")).unwrap_or_default();
     let what = format!("'{operator}' met a bad record{place}");
     let reason = record.message.chars().take(REASON_CHARS_MAX).collect();
-    let chain = if fails_on_first {
-        vec![format!("{what}, and '{FAIL_ON_FIRST}' is set"), reason]
-    } else {
-        vec![what, reason, remedy()]
-    };
     TaskError {
         code: record.code,
         domain: ErrorDomain::User,
         is_final: true,
-        chain,
+        chain: vec![what, reason, remedy()],
         operator: Some(operator.clone()),
         suspects: None,
     }
@@ -220,18 +217,13 @@ impl Output for ChainOutput<'_> {
                 position = first.position, suppressed, "bad record: {}", first.message
             );
         }
-        let treatment = &self.chain.bad_treatment;
-        let is_fatal = treatment.is_fatal;
-        let is_tolerated = treatment.tolerated_uids.iter().any(|uid| uid == node.uid.as_str());
-        let is_refused = is_fatal || (!is_taken && treatment.strict_uids.contains(&node.uid));
-        if is_refused
-            && !is_tolerated
+        if !is_taken
+            && self.chain.bad_treatment.strict_uids.contains(&node.uid)
             && let Some(record) = bad.iter().find(|record| costs_data(record.code))
         {
-            self.chain.error.get_or_insert_with(|| fatal(&node.uid, record, is_fatal));
+            self.chain.error.get_or_insert_with(|| fatal(&node.uid, record));
         }
-        // No sink publishes the letters of a task that fails.
-        if is_taken && !(is_fatal && self.chain.error.is_some()) {
+        if is_taken {
             let letters = self.chain.nodes[self.node].letters.letters(&bad, wall_us);
             self.emit_to(OutputTag::DeadLetter, Batch::new(letters, wall_us));
         } else if let Some(keepers) = &self.chain.bad_treatment.keepers {
