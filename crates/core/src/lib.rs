@@ -7,6 +7,7 @@ pub mod address;
 pub mod aggregate;
 pub mod backoff;
 pub mod batch;
+pub mod boolean_text;
 pub mod buckets;
 pub mod changes;
 pub mod clock;

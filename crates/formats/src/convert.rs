@@ -6,6 +6,7 @@
 //! cut a fraction, and read an unknown word as false and a decimal that is too large as null.
 
 use weir_core::Settings;
+use weir_core::boolean_text::read_boolean;
 pub use weir_core::time_text::read_time;
 
 use crate::column::ColumnBuilder;
@@ -14,50 +15,51 @@ use crate::text;
 /// What becomes of a value that does not have the type of its column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Conversion {
-    /// Its record is bad.
+    /// Its record is bad. No setting chooses this: it is for text whose types are known to be exact.
     #[default]
     None,
-    /// As [`Conversion::None`], but a `STRING` gets the text of any value of JSON.
-    Text,
+    /// As [`Conversion::Cast`], but dates and numbers of files may have other [notations](crate::notation),
+    /// and an empty field of CSV is null. Job files, and paths in SQL, are read so.
+    Guessing,
     /// It is converted if it keeps its meaning. Otherwise its record is bad.
-    Flink,
+    Cast,
     /// It is converted if it keeps its meaning. Otherwise it is null.
-    FlinkOrNull,
+    CastOrNull,
 }
 
 impl Conversion {
-    /// Reads the setting `convert`.
+    /// Reads the setting `convert`. Its values are those of stored jobs, and of workers of 0.3.
     pub fn read(settings: &Settings<'_>) -> Conversion {
         match weir_connector_spec::Declared::new(&[crate::options::CONVERT], settings).get("convert") {
-            Some("text") => Conversion::Text,
-            Some("flink") => Conversion::Flink,
-            Some("flink_or_null") => Conversion::FlinkOrNull,
-            _ => Conversion::None,
+            Some("flink") => Conversion::Cast,
+            Some("flink_or_null") => Conversion::CastOrNull,
+            _ => Conversion::Guessing,
         }
     }
 
-    /// Whether values are read as they are, without Flink's rules.
-    pub fn is_exact(self) -> bool {
-        matches!(self, Conversion::None | Conversion::Text)
+    /// Whether text is read as for a declared table of SQL: no notation is guessed, and CSV has empty texts,
+    /// arrays and rows.
+    pub fn has_sql_rules(self) -> bool {
+        matches!(self, Conversion::Cast | Conversion::CastOrNull)
     }
 
     /// The same for a column that is `NOT NULL`.
     pub fn never_null(self) -> Conversion {
-        if self.is_exact() { self } else { Conversion::Flink }
+        if self == Conversion::CastOrNull { Conversion::Cast } else { self }
     }
 
     /// Adds the text of a value to a column. Returns false, and adds nothing, if its record is bad.
     pub fn push(self, column: &mut ColumnBuilder, raw: &[u8]) -> bool {
-        if self == Conversion::None || self == Conversion::Text && !matches!(column, ColumnBuilder::Text(_)) {
+        if self == Conversion::None {
             return false;
         }
         if converted(column, raw).is_some() {
             return true;
         }
-        if self == Conversion::FlinkOrNull {
+        if self == Conversion::CastOrNull {
             column.push_null();
         }
-        self == Conversion::FlinkOrNull
+        self == Conversion::CastOrNull
     }
 }
 
@@ -94,13 +96,6 @@ pub fn read_rounded(number: &[u8], precision: u8, scale: u8) -> Result<i128, &'s
         let fitting = rounded.filter(|number| number.abs() < 10i128.pow(u32::from(precision)));
         fitting.ok_or("the number has more digits than the DECIMAL's precision")
     })
-}
-
-/// Reads the words that `CAST` takes for a boolean.
-fn read_boolean(word: &str) -> Option<bool> {
-    let is_among = |words: [&str; 5]| words.iter().any(|known| known.eq_ignore_ascii_case(word));
-    let is_true = is_among(["t", "true", "y", "yes", "1"]);
-    (is_true || is_among(["f", "false", "n", "no", "0"])).then_some(is_true)
 }
 
 /// Reads a whole number that fits its type, also one written like `12.0` or `1.2e3`.
@@ -206,7 +201,7 @@ mod tests {
             {"n":2,"s":null,"d":null,"a":null,"t":null}
             bad: [5, 6, 7]
         "#]]
-        .assert_eq(&(with(Conversion::Flink) + &with(Conversion::FlinkOrNull)));
+        .assert_eq(&(with(Conversion::Cast) + &with(Conversion::CastOrNull)));
         assert_eq!(with(Conversion::None), "bad: [1, 2, 3, 4, 5, 6, 7]\n");
     }
 
@@ -229,7 +224,7 @@ mod tests {
                 expected.map_or("bad: [1]\n".to_owned(), |value| format!("{{\"v\":{value}}}\nbad: []\n"));
             for word in words {
                 let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit");
-                let found = read(decoder.converting(Conversion::Flink), &format!("{{\"v\":\"{word}\"}}"));
+                let found = read(decoder.converting(Conversion::Cast), &format!("{{\"v\":\"{word}\"}}"));
                 assert_eq!(found, expected, "{word} as {type_name}");
             }
         }
@@ -241,7 +236,7 @@ mod tests {
         let expected = "{\"t\":\"2026-06-01T08:00:00Z\"}\n{\"t\":\"1970-01-01T00:00:01Z\"}\n\
                         {\"t\":\"1970-01-21T00:00:00Z\"}\nbad: [1]\n";
         let schema = columns(&["t TIMESTAMP"]);
-        for conversion in [Conversion::None, Conversion::Flink] {
+        for conversion in [Conversion::None, Conversion::Cast] {
             let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit");
             let lines = numbers.map(|number| format!("{{\"t\":{number}}}\n")).concat();
             assert_eq!(read(decoder.converting(conversion), &lines), expected);
@@ -259,9 +254,29 @@ mod tests {
     }
 
     #[test]
+    fn job_file_converts_a_value_only_if_it_keeps_its_meaning() {
+        let conversion = Conversion::read(&Settings::new("in", &Default::default()));
+        let schema = columns(&["n INT", "b BOOLEAN"]);
+        let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit").converting(conversion);
+        let expected = "{\"n\":12,\"b\":true}\nbad: [2]\n";
+        assert_eq!(read(decoder, "{\"n\":\"12\",\"b\":\"yes\"}\n{\"n\":1.9}"), expected);
+        let options = csv::CsvOptions {
+            syntax: csv::CsvSyntax::default(),
+            null: None,
+            conversion,
+            zones: Default::default(),
+            quoted_newlines: true,
+            line_bytes_max: 1000,
+        };
+        let decoder = csv::Decoder::new(schema, options).expect("types fit");
+        // The second may be a thousand.
+        assert_eq!(read(decoder.with_notation(&Default::default()), "12.0,yes\n1.000,no\n"), expected);
+    }
+
+    #[test]
     fn fraction_of_json_is_not_cut() {
         let decoder = json::Decoder::new(columns(&["n INT"]), 1000).expect("types fit");
-        let found = read(decoder.converting(Conversion::Flink), "{\"n\":1.9}\n{\"n\":2.0}");
+        let found = read(decoder.converting(Conversion::Cast), "{\"n\":1.9}\n{\"n\":2.0}");
         assert_eq!(found, "{\"n\":2}\nbad: [1]\n");
     }
 
@@ -290,7 +305,7 @@ mod tests {
             {"s":"c","n":null,"a":null}
             bad: [5]
         "#]]
-        .assert_eq(&(with(Conversion::Flink, None) + &with(Conversion::FlinkOrNull, Some(""))));
+        .assert_eq(&(with(Conversion::Cast, None) + &with(Conversion::CastOrNull, Some(""))));
     }
 
     #[test]

@@ -380,9 +380,9 @@ impl ReadFormat {
     /// Whether values that do not fit their columns become null, so that every record may be bad.
     pub fn ignores_parse_errors(&self) -> bool {
         match self {
-            ReadFormat::Json { conversion, .. } => *conversion == Conversion::FlinkOrNull,
-            ReadFormat::JsonChanges { options, .. } => options.conversion == Conversion::FlinkOrNull,
-            ReadFormat::Csv(options) => options.conversion == Conversion::FlinkOrNull,
+            ReadFormat::Json { conversion, .. } => *conversion == Conversion::CastOrNull,
+            ReadFormat::JsonChanges { options, .. } => options.conversion == Conversion::CastOrNull,
+            ReadFormat::Csv(options) => options.conversion == Conversion::CastOrNull,
             _ => false,
         }
     }

@@ -30,7 +30,8 @@ pub const CONVERT: &[Setting] = &[
     setting(
         "convert",
         Choice(&["none", "text", "flink", "flink_or_null"]),
-        "Sources: what happens to a value of another type. SQL sets `flink`.",
+        "Sources: `flink_or_null` reads a value that does not fit as null. SQL sets `flink` for its rules of CSV \
+     and dates. `none` and `text` have no effect.",
     )
     .or("none"),
     COLUMN_ZONES,
@@ -84,7 +85,7 @@ pub const CSV_SYNTAX: &[Setting] = &[
     setting("comments", Boolean, "Skips lines that begin with `#`, without a header. On Kafka they are bad.")
         .sql("allow-comments")
         .or("false"),
-    setting("item_delimiter", Text, "Separates the items of an `ARRAY` or `ROW`. Reading needs `convert`.")
+    setting("item_delimiter", Text, "Separates the items of an `ARRAY` or `ROW`. Only SQL reads them.")
         .sql("array-element-delimiter")
         .or(";"),
 ];

@@ -32,7 +32,7 @@ static SCHEMAS: LazyLock<[SchemaRef; 2]> = LazyLock::new(|| {
 
 /// The conversion that two bits choose.
 pub fn conversion(bits: u8) -> Conversion {
-    [Conversion::None, Conversion::None, Conversion::Flink, Conversion::FlinkOrNull][usize::from(bits & 3)]
+    [Conversion::None, Conversion::None, Conversion::Cast, Conversion::CastOrNull][usize::from(bits & 3)]
 }
 
 pub fn check(input: &[u8]) -> usize {

@@ -188,9 +188,6 @@ fn carry(job: &mut SubmittedJob, input: &str, (name, data_type): (&str, &str), c
             if source.is_some_and(|source| source.schema.index_of(name).is_ok()) {
                 continue;
             }
-            if data_type == "STRING" {
-                read_any_value_as_text(operator, catalog);
-            }
             ("schema", format!("{name} {data_type}"))
         } else if operator.kind == "project" {
             ("columns", format!("\"{name}\""))
@@ -203,23 +200,6 @@ fn carry(job: &mut SubmittedJob, input: &str, (name, data_type): (&str, &str), c
         {
             items.push(Value::Text(item));
         }
-    }
-}
-
-/// JSON has labels as booleans and numbers too. Their events would be bad records, and count for nothing.
-fn read_any_value_as_text(source: &mut SubmittedOperator, catalog: &dyn Catalog) {
-    const CONVERT: &str = "convert";
-    if source.settings.get(CONVERT).is_some_and(|conversion| conversion.as_text() != Some("none")) {
-        return;
-    }
-    let mut converting = source.settings.clone();
-    converting.insert(CONVERT.to_owned(), "text".into());
-    let settings = Settings::new(&source.uid, &converting);
-    let is_described = catalog.source(&source.kind, &settings).is_some();
-    let problems = settings.finish();
-    // Formats with types do not have the setting.
-    if is_described && problems.iter().all(|problem| problem.field != CONVERT) {
-        source.settings = converting;
     }
 }
 

@@ -118,9 +118,9 @@ impl Format {
     /// Whether values that do not fit their columns become null, so that every record may be bad.
     pub fn ignores_parse_errors(&self) -> bool {
         match self {
-            Format::Json { conversion, .. } => *conversion == Conversion::FlinkOrNull,
-            Format::JsonChanges(options) => options.conversion == Conversion::FlinkOrNull,
-            Format::Csv { options, .. } => options.conversion == Conversion::FlinkOrNull,
+            Format::Json { conversion, .. } => *conversion == Conversion::CastOrNull,
+            Format::JsonChanges(options) => options.conversion == Conversion::CastOrNull,
+            Format::Csv { options, .. } => options.conversion == Conversion::CastOrNull,
             _ => false,
         }
     }

@@ -1,6 +1,7 @@
 //! Files as Hadoop, Spark, spreadsheets, tapes and people leave them. Each is read correctly or refused with
 //! a message that says what to do. None is silently misread.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
 
 use arrow_array::Array;
@@ -242,6 +243,16 @@ fn d5_watched_directory_gives_new_files_as_new_splits() {
     });
 }
 
+/// The numbers in the first rows of the file that a watch finds beside a known one.
+async fn numbers_of_new_file(watching: &BTreeMap<String, Value>, known: &Split) -> Vec<i64> {
+    let known = vec![known.description.clone()];
+    let description = FileSource.configured(watching).discover(known).await.expect("lists").remove(0);
+    let new = vec![Split { index: SplitIndex(1), description, position: None }];
+    let mut reader = FileSource.reader(context(watching, new, 100)).await.expect("opens");
+    let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("no rows") };
+    batch.records.column(0).as_primitive::<arrow_array::types::Int64Type>().values().to_vec()
+}
+
 #[test]
 fn watched_file_that_grows_after_its_end_fails_the_job_until_its_rest_has_a_new_name() {
     let (first, rest) = (lines(0..4), lines(4..10));
@@ -266,13 +277,7 @@ fn watched_file_that_grows_after_its_end_fails_the_job_until_its_rest_has_a_new_
         std::fs::remove_file(&grown).expect("removes");
         std::fs::write(directory.path().join("b.json"), &rest).expect("writes");
         assert!(missed().await.expect("looks").is_none());
-        let known = vec![finished[0].description.clone()];
-        let description = FileSource.configured(&watching).discover(known).await.expect("lists").remove(0);
-        let new = vec![Split { index: SplitIndex(1), description, position: None }];
-        let mut reader = FileSource.reader(context(&watching, new, 100)).await.expect("opens");
-        let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("no rows") };
-        let numbers = batch.records.column(0).as_primitive::<arrow_array::types::Int64Type>();
-        assert_eq!(numbers.values().to_vec(), Vec::from_iter(4..10i64));
+        assert_eq!(numbers_of_new_file(&watching, &finished[0]).await, Vec::from_iter(4..10i64));
     });
 }
 
@@ -295,13 +300,7 @@ fn new_file_under_a_used_name_fails_the_job_until_it_is_renamed() {
 
         std::fs::rename(&reused, directory.path().join("b.json")).expect("renames");
         assert!(missed().await.expect("looks").is_none());
-        let known = vec![finished[0].description.clone()];
-        let description = FileSource.configured(&watching).discover(known).await.expect("lists").remove(0);
-        let new = vec![Split { index: SplitIndex(1), description, position: None }];
-        let mut reader = FileSource.reader(context(&watching, new, 100)).await.expect("opens");
-        let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("no rows") };
-        let numbers = batch.records.column(0).as_primitive::<arrow_array::types::Int64Type>();
-        assert_eq!(numbers.values().to_vec(), Vec::from_iter(4..10i64));
+        assert_eq!(numbers_of_new_file(&watching, &finished[0]).await, Vec::from_iter(4..10i64));
     });
 }
 

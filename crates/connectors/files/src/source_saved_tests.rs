@@ -331,14 +331,11 @@ fn pattern_comes_first_also_for_numbers_of_json() {
 }
 
 #[test]
-fn json_that_is_read_exactly_says_what_helps() {
+fn json_of_another_type_is_converted_or_named() {
+    assert_eq!(outcome("a.json", "{\"speed\":\"61.5\"}", &[]), [",,,61.5"]);
     assert_eq!(
-        outcome("a.json", "{\"speed\":\"61.5\"}\n{\"speed\":\"fast\"}", &[]),
-        [
-            "line 1: column 'speed' (DOUBLE), byte 10: expected a number, found one in quotes: set \
-             'convert: flink' to read it",
-            "line 2: column 'speed' (DOUBLE), byte 10: expected a number"
-        ]
+        outcome("a.json", "{\"speed\":\"fast\"}", &[]),
+        ["line 1: column 'speed' (DOUBLE), byte 10: expected a number"]
     );
     assert!(warnings("a.json", "{\"truckId\":1}", &[]).concat().contains("has 'truckId' but no 'truck_id'"));
 }

@@ -19,6 +19,7 @@ use arrow_array::types::{
 use arrow_array::{Array, ArrayRef, new_null_array};
 use arrow_schema::DataType;
 use datafusion_common::Result;
+use weir_core::boolean_text::read_boolean;
 use weir_core::time_text::cast::{read_date, read_time, read_timestamp};
 
 use super::Takes::{Any, Long, Text};
@@ -171,7 +172,7 @@ fn read(call: &Call, unreadable: Unreadable) -> Result<ArrayRef> {
         };
     }
     match call.gives {
-        DataType::Boolean => call.give_booleans(by!(boolean)),
+        DataType::Boolean => call.give_booleans(by!(read_boolean)),
         DataType::Float32 => call.give::<Float32Type>(by!(float::<f32>)),
         DataType::Float64 => call.give::<Float64Type>(by!(float::<f64>)),
         DataType::Decimal128(precision, scale) => {
@@ -192,12 +193,6 @@ fn read(call: &Call, unreadable: Unreadable) -> Result<ArrayRef> {
         }
         ref other => datafusion_common::exec_err!("a text cannot be cast to {other}"),
     }
-}
-
-fn boolean(text: &str) -> Option<bool> {
-    let is_among = |words: [&str; 5]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
-    let is_true = is_among(["t", "true", "y", "yes", "1"]);
-    (is_true || is_among(["f", "false", "n", "no", "0"])).then_some(is_true)
 }
 
 /// A fraction is allowed and cut off.

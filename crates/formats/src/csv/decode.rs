@@ -9,8 +9,8 @@
 //!   RFC 3339 texts and whole numbers (epoch milliseconds). ARRAY and ROW cannot be read from CSV.
 //! - Every record must have as many fields as the header, or as the schema if there is no header. A file may
 //!   end only its header, or only its rows, with a delimiter.
-//! - With a [`Conversion`] the rules are Flink's: an empty field in a `STRING` is a text unless null is
-//!   named, a null text that is named counts in quotes too, and items of ARRAY and ROW are separated, by
+//! - Under [SQL's rules](Conversion::has_sql_rules), an empty field in a `STRING` is a text unless null
+//!   is named, a null text that is named counts in quotes too, and items of ARRAY and ROW are separated, by
 //!   default by `;`.
 //! - In files, dates and numbers may have [other notations](crate::notation).
 //! - A quote that is never closed makes only its own line a bad record.
@@ -68,7 +68,7 @@ impl CsvOptions {
                 _ => continue,
             };
             let what = match self.conversion {
-                Conversion::None | Conversion::Text => "ARRAY and ROW",
+                Conversion::None | Conversion::Guessing => "ARRAY and ROW",
                 _ if is_deep => "MAP, and ARRAY and ROW within others,",
                 _ => continue,
             };
@@ -97,7 +97,7 @@ impl CsvOptions {
     fn is_null(&self, column: &ColumnBuilder, raw: &[u8], is_quoted: bool) -> bool {
         raw == self.null()
             && match self.conversion {
-                Conversion::None | Conversion::Text => !is_quoted,
+                Conversion::None | Conversion::Guessing => !is_quoted,
                 _ => self.null.is_some() || !matches!(column, ColumnBuilder::Text(_)),
             }
     }
@@ -114,20 +114,23 @@ impl CsvOptions {
         if let Some(notation) = notation.filter(|notation| notation.is_binding()) {
             return match notation.respell(raw) {
                 Ok(usual) => self.push(column, usual.as_ref().map_or(raw, String::as_bytes), conversion),
-                Err(_) if conversion == Conversion::FlinkOrNull => {
+                Err(_) if conversion == Conversion::CastOrNull => {
                     column.push_null();
                     Ok(())
                 }
                 Err(reason) => Err(reason),
             };
         }
-        self.push(column, raw, conversion).or_else(|reason| {
-            let notation = notation.ok_or(reason)?;
-            // A job that asks for Flink's rules gets no guesses.
-            if !conversion.is_exact() {
-                return Err(notation.advice(raw).unwrap_or(reason));
+        if conversion.has_sql_rules() {
+            let advice = |reason| notation.and_then(|notation| notation.advice(raw)).unwrap_or(reason);
+            return self.push(column, raw, conversion).map_err(advice);
+        }
+        // The notation comes before a conversion, to which `1.000` is always one.
+        push_text(column, raw).or_else(|reason| {
+            match notation.map(|notation| notation.respell(raw)).transpose()?.flatten() {
+                Some(usual) if usual.as_bytes() != raw.trim_ascii() => push_text(column, usual.as_bytes()),
+                _ => conversion.push(column, raw).then_some(()).ok_or(reason),
             }
-            push_text(column, notation.respell(raw)?.ok_or(reason)?.as_bytes())
         })
     }
 
@@ -193,7 +196,7 @@ impl Decoder {
     pub fn new(schema: SchemaRef, options: CsvOptions) -> Result<Self> {
         let columns = schema.fields().iter().map(|field| {
             let column = ColumnBuilder::new(field.data_type())
-                .filter(|_| !field.data_type().is_nested() || !options.conversion.is_exact())
+                .filter(|_| !field.data_type().is_nested() || options.conversion.has_sql_rules())
                 .filter(|column| !matches!(column, ColumnBuilder::Bytes(_)));
             column.ok_or_else(|| {
                 OperatorError::internal(format!("column '{}' cannot be read from CSV", field.name()))
@@ -263,7 +266,7 @@ impl Decoder {
     /// Takes the decimal mark and the ends of rows from the first records of a file, once its header is read.
     pub fn learn_notations(&mut self, front: &[u8]) {
         self.learn_last_field(front);
-        if !self.options.conversion.is_exact() {
+        if self.options.conversion.has_sql_rules() {
             return;
         }
         let mut columns: Vec<_> = self.notations.iter().map(|_| MarkEvidence::default()).collect();
@@ -358,7 +361,7 @@ impl Decoder {
         if self.has_spare_field && self.fields.len() == self.field_count + 1 {
             self.fields.pop_if(|(range, _)| range.start == range.end);
         }
-        let may_be_short = self.options.conversion == Conversion::FlinkOrNull;
+        let may_be_short = self.options.conversion == Conversion::CastOrNull;
         if self.fields.len() > self.field_count || self.fields.len() < self.field_count && !may_be_short {
             return Err(format!("{} fields where {} are expected", self.fields.len(), self.field_count));
         }
@@ -639,7 +642,7 @@ mod tests {
     fn usual_words_are_null_except_among_texts() {
         let columns = schema(&[("n", "INT"), ("b", "BOOLEAN"), ("d", "DATE"), ("s", "STRING")]);
         let text = b"n,b,d,s\n\\N,\\N,\\N,\\N\nNULL,n/a,-,NULL\n";
-        for (conversion, escape) in [(Conversion::None, None), (Conversion::Flink, Some(b'\\'))] {
+        for (conversion, escape) in [(Conversion::None, None), (Conversion::Cast, Some(b'\\'))] {
             let syntax = CsvSyntax { escape, ..CsvSyntax::default() };
             let (rows, bad) = decode(columns.clone(), text, CsvOptions { syntax, conversion, ..options() });
             let nulls: Vec<usize> = rows.columns().iter().map(|column| column.null_count()).collect();
@@ -660,7 +663,7 @@ mod tests {
     #[test]
     fn quotes_escapes_and_comments_are_those_of_the_settings() {
         let read = |syntax: CsvSyntax, text: &str| {
-            let options = CsvOptions { syntax, conversion: Conversion::Flink, ..options() };
+            let options = CsvOptions { syntax, conversion: Conversion::Cast, ..options() };
             let columns = schema(&[("s", "STRING"), ("n", "ARRAY<INT>")]);
             let (rows, bad) = decode(columns, format!("s,n\n{text}").as_bytes(), options);
             let mut out = Vec::new();
@@ -695,7 +698,7 @@ mod tests {
             Encoder::new(&schema, CsvHeader::None).with(CsvMarks { syntax, null: null.clone() });
         encoder.rows(&batch, &mut out).expect("encodes");
         // Without `quoted_newlines` a file is cut at any line end.
-        for (conversion, quoted_newlines) in [(Conversion::Flink, true), (Conversion::None, false)] {
+        for (conversion, quoted_newlines) in [(Conversion::Cast, true), (Conversion::None, false)] {
             let null = Some(null.clone());
             let options = CsvOptions { syntax, null, conversion, quoted_newlines, ..options() };
             let (decoded, bad) = decode(schema.clone(), &out, options);

@@ -70,7 +70,7 @@ fn date_that_flink_would_not_read_is_read_by_the_pattern_that_its_error_asks_for
         let notation = Notation::read(&weir_core::Settings::new("in", &settings), "json", &schema);
         let decoder = Decoder::new(Arc::clone(&schema), 100).expect("types fit");
         let (mut decoder, mut bad) =
-            (decoder.converting(Conversion::Flink).with_notation(&notation), Vec::new());
+            (decoder.converting(Conversion::Cast).with_notation(&notation), Vec::new());
         let line = b"{\"paid\":\"19/04/2031\"}\n";
         decoder.decode(line, &mut DecodePosition::default(), 9, &mut bad).expect("decodes");
         bad.pop().map_or_else(|| encode(&[decoder.take().expect("a batch")]), |bad| bad.message)

@@ -285,7 +285,7 @@ fn push_text(column: &mut ColumnBuilder, text: &str) -> bool {
             all.push(text.as_bytes());
             Some(())
         }
-        _ => return Conversion::Flink.push(column, text.as_bytes()),
+        _ => return Conversion::Cast.push(column, text.as_bytes()),
     };
     pushed.is_some()
 }

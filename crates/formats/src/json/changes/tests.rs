@@ -207,7 +207,7 @@ fn changed_key_retracts_the_old_row_and_a_table_without_a_key_every_one() {
         r#"{"op":"u","before":{"id":1 ,"name":"c"},"after":{"name":"d", "id": 1}}"#,
         r#"{"op":"u","before":{"id":1,"name":"d"},"after":{"id":3,"name":"d"}}"#,
         r#"{"op":"u","before":{"id":null},"after":{"id":3,"name":"e"}}"#,
-        r#"{"op":"u","before":{"id":3,"name":"e"},"after":{"id":4,"name":5}}"#,
+        r#"{"op":"u","before":{"id":3,"name":"e"},"after":{"id":"x","name":"f"}}"#,
         r#"{"op":"d","before":{"id":2,"name":null},"after":null}"#,
     ];
     expect![[r#"
@@ -219,7 +219,7 @@ fn changed_key_retracts_the_old_row_and_a_table_without_a_key_every_one() {
         +I {"id":3,"name":"d"}
         +U {"id":3,"name":"e"}
         -D {"id":2,"name":null}
-        8 bad-record-json: column 'name' (STRING): expected a text
+        8 bad-record-json: column 'id' (INT): expected a whole number
     "#]]
     .assert_eq(&read(Envelope::Debezium, &["id INT", "name STRING"], &keyed(), &events));
     expect![[r#"
@@ -228,7 +228,7 @@ fn changed_key_retracts_the_old_row_and_a_table_without_a_key_every_one() {
         -U {"id":1,"name":"d"}
         +U {"id":3,"name":"d"}
         3 bad-record-json: column 'name' (STRING): the field is missing and the column is NOT NULL
-        4 bad-record-json: column 'name' (STRING): expected a text
+        4 bad-record-json: column 'id' (INT): expected a whole number
     "#]]
     .assert_eq(&read(Envelope::Debezium, &["id INT", "name STRING NOT NULL"], &[], &events[4..8]));
 }
@@ -312,7 +312,7 @@ fn events_that_say_no_row_are_bad() {
     let events = [
         r#"{"id":1,"name":"a"}"#,
         r#"{"op":"c","after":{"id":null}}"#,
-        r#"{"op":"c","after":{"id":"1"}}"#,
+        r#"{"op":"c","after":{"id":"x"}}"#,
         r#"{"op":"u","before":{"id":1}}"#,
         r#"{"op":"d","before":null}"#,
         r#"{"op":"x","after":null}"#,

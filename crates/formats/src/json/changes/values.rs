@@ -52,7 +52,7 @@ impl ValueReader<'_> {
     pub(super) fn read(self, column: &mut ColumnBuilder, at: usize, meaning: &Meaning) -> Read<()> {
         let len = column.len();
         let read = self.value(column, at, meaning);
-        if read.is_err() && self.conversion == Conversion::FlinkOrNull {
+        if read.is_err() && self.conversion == Conversion::CastOrNull {
             column.truncate(len);
             column.push_null();
             return Ok(());
@@ -162,7 +162,7 @@ impl ValueReader<'_> {
         match meaning {
             Meaning::Decimal(scale) => self.decimal(column, &content, *scale),
             _ if self.envelope == Envelope::Canal && !is_decimal => {
-                let is_read = Conversion::Flink.push(column, &content);
+                let is_read = Conversion::Cast.push(column, &content);
                 is_read.then_some(()).ok_or_else(|| "the text is no number of this type".to_owned())
             }
             _ => self.plain(column, line, at).map_err(|reason| {

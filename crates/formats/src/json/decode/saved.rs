@@ -3,13 +3,11 @@
 
 use super::super::scan::{ScanError, ScanResult, byte, fault, number_end, skip_value, string_end, unescape};
 use super::super::values::{before_value, value_len};
-use super::{Decoder, converted, plain_text, value};
+use super::{Decoder, converted, value};
 use crate::column::ColumnBuilder;
 use crate::convert::Conversion;
 use crate::notation::{ColumnNotation, Notation};
 use crate::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition};
-
-const NUMBER_AS_TEXT: &str = "expected a number, found one in quotes: set 'convert: flink' to read it";
 
 impl Decoder {
     /// Lets it read dates and times in other spellings than the usual one.
@@ -74,7 +72,7 @@ impl Decoder {
                     _ => Ok(end),
                 }
             }
-            Some((Err(_), _)) if conversion == Conversion::FlinkOrNull => {
+            Some((Err(_), _)) if conversion == Conversion::CastOrNull => {
                 column.push_null();
                 skip_value(bytes, at)
             }
@@ -98,7 +96,7 @@ impl Decoder {
         let column = &mut self.columns[index];
         column.truncate(self.rows);
         let notation =
-            self.notations.get(index).filter(|notation| notation.has_times() && conversion.is_exact());
+            self.notations.get(index).filter(|notation| notation.has_times() && !conversion.has_sql_rules());
         if let Some(notation) = notation
             && byte(bytes, at) == b'"'
             && let Some((text, end)) = unescaped(bytes, at)
@@ -114,7 +112,7 @@ impl Decoder {
             }
         }
         if !self.notations.is_empty()
-            && conversion.is_exact()
+            && !conversion.has_sql_rules()
             && let Some(end) = bare_non_finite(column, bytes, at)
         {
             return Ok(end);
@@ -122,16 +120,7 @@ impl Decoder {
         if let Some(end) = converted(column, bytes, at, conversion) {
             return Ok(end);
         }
-        // A DECIMAL is read from a text anyway.
-        let is_exact = conversion.is_exact() && !matches!(column, ColumnBuilder::Decimal(..));
-        if is_exact
-            && !self.notations.is_empty()
-            && self.schema.field(index).data_type().is_numeric()
-            && plain_text(bytes, at, "").is_ok_and(|(text, _)| Conversion::Flink.push(column, text))
-        {
-            return fault(NUMBER_AS_TEXT, at);
-        }
-        if let Some(notation) = self.notations.get(index).filter(|_| !conversion.is_exact())
+        if let Some(notation) = self.notations.get(index).filter(|_| conversion.has_sql_rules())
             && byte(bytes, at) == b'"'
             && let Some(advice) = unescaped(bytes, at).and_then(|(text, _)| notation.advice(&text))
         {
