@@ -127,17 +127,14 @@ where
 
 /// Checks a whole number that a `TIMESTAMP` takes for milliseconds since 1970.
 ///
-/// **Errors**: the reason, when it is far more likely seconds of the years 2001 to 2099 than a time in the
-/// first weeks of 1970. It is not read as seconds, since that would be a guess too.
+/// **Errors**: the reason, when it needs a unit because it has 9 to 11 digits. As seconds, those are the
+/// years 1973 to 5138, and those before 1967. Longer ones are out of the question as seconds.
 #[inline]
 pub(crate) fn check_millis(number: i64) -> Result<i64, &'static str> {
-    const LIKELY_SECONDS: std::ops::Range<i64> = 1_000_000_000..4_102_444_800;
-    // A date of birth is a midnight in some zone.
-    const QUARTER_HOUR_MS: i64 = 900_000;
-    if LIKELY_SECONDS.contains(&number) && number % QUARTER_HOUR_MS != 0 {
-        return Err("the number looks like seconds since 1970, but a timestamp takes milliseconds: declare \
-                    a BIGINT, and convert it with TO_TIMESTAMP_LTZ(n, 0), or to_timestamp_seconds(n) in a \
-                    job file");
+    if (100_000_000..100_000_000_000).contains(&number.unsigned_abs()) {
+        return Err("the number needs a unit to be a time: declare a BIGINT, and convert seconds with \
+                    TO_TIMESTAMP_LTZ(n, 0) and milliseconds with TO_TIMESTAMP_LTZ(n, 3); in a job file, with \
+                    to_timestamp_seconds(n) and to_timestamp_millis(n)");
     }
     Ok(number)
 }
@@ -232,9 +229,9 @@ mod tests {
 
     #[test]
     fn seconds_since_1970_are_not_taken_for_milliseconds() {
-        let numbers = ["1780300800", "1780300800000", "1000", "1728000000"];
+        let numbers = ["1780300800", "1780300800000", "1000", "1728000000", "915148800", "-315619200"];
         let expected = "{\"t\":\"2026-06-01T08:00:00Z\"}\n{\"t\":\"1970-01-01T00:00:01Z\"}\n\
-                        {\"t\":\"1970-01-21T00:00:00Z\"}\nbad: [1]\n";
+                        bad: [1, 4, 5, 6]\n";
         let schema = columns(&["t TIMESTAMP"]);
         for conversion in [Conversion::None, Conversion::Cast] {
             let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit");

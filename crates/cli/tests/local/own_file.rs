@@ -79,3 +79,15 @@ fn expression_that_a_refusal_gives_reads_the_column() {
         assert!(!errors.contains("warning"), "{errors}");
     }
 }
+
+#[test]
+fn seconds_become_a_time_once_their_unit_is_named() {
+    let table = |of_type: &str| {
+        let options = "'connector' = 'filesystem', 'path' = 'a.csv', 'format' = 'csv'";
+        format!("CREATE TABLE t (n {of_type}) WITH ({options});")
+    };
+    let (_, errors) = run_to(false, "915148800\n", &(table("TIMESTAMP_LTZ(3)") + "SELECT n FROM t"));
+    assert!(errors.contains("TO_TIMESTAMP_LTZ(n, 0)"), "{errors}");
+    let query = "SELECT CAST(TO_TIMESTAMP_LTZ(n, 0) AS DATE) AS d FROM t";
+    assert_eq!(run("915148800\n", &(table("BIGINT") + query)).0, ["d", "1999-01-01"]);
+}
