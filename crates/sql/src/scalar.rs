@@ -37,8 +37,8 @@ use weir_expr::Functions;
 
 pub use aggregate::{AggregatePart, aggregate, is_aggregate, running_aggregate};
 pub(crate) use aggregate::{carried_arguments, is_aggregate_among};
-pub(crate) use cast::without_hidden_digits;
 pub use cast::{assign, cast, common_type, null};
+pub(crate) use cast::{wall_time, without_hidden_digits};
 pub use collection::field;
 pub(crate) use compare::text_beside_number;
 pub use construct::{condition, lower};

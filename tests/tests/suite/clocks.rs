@@ -80,3 +80,20 @@ fn replay_of_a_file_finds_a_fast_clock_by_its_modification_time_or_by_a_column()
     assert!(!counted(a_day, ""), "a copy made later has no arrival times");
     assert!(counted(a_day, ", 'weir.watermark.arrival_time' = 'received'"));
 }
+
+/// Berlin's clocks go from 02:00 to 03:00 between the two reports, which are two minutes apart.
+#[test]
+fn session_goes_on_through_a_change_of_the_clocks_and_has_local_bounds() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let input = written(directory.path(), "in.csv", "1774745940000\n1774746060000\n");
+    let script = format!(
+        "SET 'table.local-time-zone' = 'Europe/Berlin';
+         CREATE TABLE reports (ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t)
+           WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'csv');
+         SELECT CONCAT_WS(' ', CAST(COUNT(*) AS STRING), DATE_FORMAT(window_start, 'HH:mm'),
+             DATE_FORMAT(window_end, 'HH:mm')) AS trip
+           FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE) GROUP BY window_start, window_end"
+    );
+    let trips = succeed(command(&["sql", "-e", &script]));
+    assert!(trips.contains("2 01:59 03:06"), "{trips}");
+}

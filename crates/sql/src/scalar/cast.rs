@@ -167,6 +167,11 @@ pub(super) fn wall(value: Scalar, zone: &str) -> Scalar {
     }
 }
 
+/// What a clock of the zone shows at a `TIMESTAMP` that holds an instant, like the bound of a session.
+pub(crate) fn wall_time(value: Scalar, zone: &str) -> Scalar {
+    wall(value.retyped(SqlType::TimestampLtz(COLUMN_DIGITS)), zone)
+}
+
 /// The `TIMESTAMP_LTZ` at which a clock of the zone shows a `TIMESTAMP`.
 pub(super) fn instant(value: Scalar, zone: &str) -> Scalar {
     let sql_type = SqlType::TimestampLtz(value.sql_type.second_digits().unwrap_or(COLUMN_DIGITS));

@@ -49,10 +49,22 @@ pub(super) fn order_by(order: &[Ordering], columns: &[String]) -> Value {
 impl Emitter<'_> {
     fn set_window_clock(&mut self, step: Step<'_>, windowing: &Windowing, input: &mut Stream) -> Value {
         self.set_clock(input, self.input_facts(step, 0), &windowing.time, 0);
-        if windowing.window.is_zoned {
+        // A gap lies between instants: a change of the clocks must not split or join sessions.
+        if windowing.window.is_zoned && windowing.window.kind != "session" {
             self.set_zone(input);
         }
         window(windowing.window.kind, windowing.window.lengths.clone())
+    }
+
+    /// Turns the bounds and the clock of sessions into wall times, as those of other windows are.
+    fn localize_sessions(&mut self, windowing: &Windowing, output: &mut Stream) {
+        if !windowing.window.is_zoned || windowing.window.kind != "session" {
+            return;
+        }
+        for (name, column) in windowing.bounds.iter().zip(WINDOW_COLUMNS) {
+            output.values.insert(name.clone(), scalar::wall_time(time_column(column), self.plan.zone));
+        }
+        self.set_zone(output);
     }
 
     /// The columns by which an operator knows the windows that the rows of one of its inputs already have.
@@ -95,6 +107,7 @@ impl Emitter<'_> {
             stream.uid = self.add("window_assign", &[&stream.uid], vec![("window", window)]);
         }
         add_bounds(&mut stream, Some(windowing));
+        self.localize_sessions(windowing, &mut stream);
         // A row may be in several windows.
         stream.keys.clear();
         Ok(stream)
@@ -229,6 +242,9 @@ impl Emitter<'_> {
         output.uid =
             self.add(if has_windows { "window" } else { "group_aggregate" }, &[&input.uid], settings);
         self.note_late(&mut input, &output.uid);
+        if let Some(windowing) = windowing {
+            self.localize_sessions(windowing, &mut output);
+        }
         output
     }
 

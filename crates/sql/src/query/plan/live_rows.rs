@@ -50,9 +50,9 @@ impl Plan<'_> {
             .collect();
         let free = |name: &str| free_name(name, |name| names.contains(name));
         let (rows, [sign, time]) = self.signed_in_windows(input, windowing)?;
-        // Sessions have their bounds in wall time.
+        // Gaps lie between instants. Only the bounds become wall times.
         let time = match gap_us {
-            Some(_) => scalar::cast(time, &SqlType::Timestamp(6), self.zone)?,
+            Some(_) => scalar::cast(time, &SqlType::Timestamp(6), "UTC")?,
             None => time,
         };
         let mut fields = vec![sign, time.clone()];
@@ -95,7 +95,8 @@ impl Plan<'_> {
         let calls = calls.iter().map(|call| call.map(|scalar| scalar.substitute(of_row))).collect();
         outer_keys.iter_mut().for_each(|(name, value)| *value = named(name, value));
         if gap_us.is_some() {
-            let bounds = [field(1)?, field(2)?];
+            let zone = if windowing.window.is_zoned { self.zone } else { "UTC" };
+            let bounds = [field(1)?, field(2)?].map(|bound| scalar::wall_time(bound, zone));
             let bound = |name: &str| Some(bounds[usize::from(name == windowing.bounds[1])].clone());
             outer_keys.extend(of_bounds.into_iter().map(|(name, value)| (name, value.substitute(bound))));
         }
