@@ -110,7 +110,7 @@ fn a_table_of_upserts_comes_back_from_its_topic() {
             (CHANGE_COLUMN, Arc::new(Int8Array::from(changes.to_vec()))),
         ];
         let key = [("upsert", Value::Bool(true)), ("key", "k".into()), ("key_format", "json".into())];
-        let more = [("not_in_value", "k".into()), ("fold_updates", Value::Bool(true))];
+        let more = [("not_in_value", "k".into())];
         assert_eq!(write(&broker, "table", &rows(columns), &[&key[..], &more].concat()).await, []);
         assert_eq!(broker.committed("table", 1)[&0][0], (r#"{"k":"a"}"#.into(), r#"{"v":"1"}"#.into()));
 

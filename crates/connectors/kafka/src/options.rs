@@ -93,7 +93,7 @@ const WRITING: &[Setting] = &[
     setting("not_in_value", Texts, "Columns to leave out of the value, besides `partition` and `headers`."),
     setting("fixed_partitions", Boolean, "Each subtask sends its records without a key to one partition.")
         .or("false"),
-    setting("fold_updates", Boolean, "Omits a tombstone that directly precedes a value of its key.")
+    setting(crate::migrate::TAKES_UPSERTS, Boolean, "Set by SQL, for its plan. It changes no record.")
         .or("false"),
     IGNORE_REFUSED_UPDATES,
     // Each checkpoint costs each slot a transaction of some milliseconds.
@@ -166,8 +166,7 @@ const OPTIONS: &[Setting] = &[
     option("scan.bounded.specific-offsets", Text, "As for the start."),
     option("scan.bounded.timestamp-millis", Text, "As for the start."),
     option("scan.topic-partition-discovery.interval", Duration, "Sets `discovery_interval`. 0 means never."),
-    option("sink.delivery-guarantee", Choice(&["at-least-once", "exactly-once", "none"]), "Sets `delivery`.")
-        .or("at-least-once"),
+    option("sink.delivery-guarantee", Choice(&["at-least-once", "exactly-once", "none"]), "Sets `delivery`."),
     option("sink.partitioner", Text, "`fixed` sets `fixed_partitions`. `default` and `round-robin` do not."),
     option("sink.transaction-naming-strategy", Ignored, ""),
     option("sink.buffer-flush.*", Ignored, "The sink writes each change that the query emits."),

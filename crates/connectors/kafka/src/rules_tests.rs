@@ -132,14 +132,13 @@ async fn update_that_is_too_long() -> RefusedUpdate {
         sink(&broker, updating("k BIGINT, v STRING"), &more, 1).refused_update("+I 1 a", update).await
     };
     let (upsert, update) = (("upsert", Value::from(true)), format!("-U 1 a | +U 1 {long}"));
-    check(std::slice::from_ref(&upsert), &update).await;
     check(std::slice::from_ref(&upsert), &format!("-U 1 a | +I 2 {long} | +U 1 {long}")).await;
     check(&[("format", "debezium-json".into())], &update).await;
     replace_topic(&broker).await;
     let limited = [upsert.clone(), ("key", "k".into()), ("max_record_bytes", Value::Integer(100))];
     let parted = sink(&broker, updating("k BIGINT, v STRING"), &limited, 1);
     parted.parted_update("+I 1 a", "-U 1 a", &format!("+U 1 {long}")).await;
-    check(&[upsert, ("fold_updates", true.into())], &update).await
+    check(&[upsert], &update).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,7 +180,6 @@ async fn tombstone_is_not_folded_into_a_refused_row() {
     let (broker, long) = (with_topic(KafkaBroker::start()).await, "x".repeat(200));
     let more = [
         ("upsert", true.into()),
-        ("fold_updates", true.into()),
         ("delivery", "at_least_once".into()),
         ("key", "k".into()),
         ("max_record_bytes", Value::Integer(100)),

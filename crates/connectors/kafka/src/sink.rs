@@ -11,7 +11,7 @@
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
 //! | `delivery` | `exactly_once` or `at_least_once` | the first, with checkpoints or `slots` |
 //! | `upsert` | whether rows are updated: a row that is gone becomes a record without value | false |
-//! | `key_format`, `not_in_value`, `fold_updates` | see `docs/connectors/kafka.md` | |
+//! | `key_format`, `not_in_value` | see `docs/connectors/kafka.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
 //! | `max_record_bytes` | longest record; longer ones are bad records | 1,000,000 |
 //! | `max_request_bytes` | replaces that default, if the topic tells its own limit | none |

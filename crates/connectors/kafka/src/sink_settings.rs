@@ -51,8 +51,8 @@ pub struct SinkSettings {
     pub key_format: Option<KeyFormat>,
     /// Columns that are left out of the values.
     pub not_in_value: Vec<String>,
-    /// Whether an update gives no tombstone before its new value.
-    pub folds_updates: bool,
+    /// Whether upserts by its key reach the sink without a `changelog` before it.
+    pub takes_upserts: bool,
     /// Whether each subtask sends its records without key to one partition.
     pub has_fixed_partitions: bool,
     /// What records have beside key and value.
@@ -124,7 +124,7 @@ impl SinkSettings {
             format: format?,
             key,
             not_in_value: settings.texts("not_in_value").unwrap_or_default(),
-            folds_updates: own.value::<bool>("fold_updates") && is_upsert,
+            takes_upserts: own.value::<bool>(crate::migrate::TAKES_UPSERTS) && is_upsert,
             has_fixed_partitions: own.value("fixed_partitions"),
             envelope,
             is_upsert,
@@ -198,7 +198,7 @@ impl SinkSettings {
         };
         match Changes::of(input) {
             _ if !self.takes_changes() => SinkInput::NewRows,
-            Changes::Upsert { keys, .. } if self.folds_updates && is_by_key(&keys) => SinkInput::AnyChanges,
+            Changes::Upsert { keys, .. } if self.takes_upserts && is_by_key(&keys) => SinkInput::AnyChanges,
             _ => SinkInput::FullChanges,
         }
     }

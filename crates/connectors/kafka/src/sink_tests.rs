@@ -230,7 +230,6 @@ async fn deletion_of_a_row_that_has_grown_too_long_passes(broker: &KafkaBroker) 
         ("delivery", "at_least_once".into()),
         ("key", "id".into()),
         ("upsert", Value::Bool(true)),
-        ("fold_updates", Value::Bool(true)),
         ("max_record_bytes", Value::Integer(100)),
     ];
     let context = SinkContext { input: rows.schema(), ..context(&settings(broker, "grown", &more), 1) };

@@ -166,7 +166,7 @@ impl TableRules for KafkaTables {
         }
         if self.is_upsert {
             draft.set("upsert", Value::Bool(true));
-            draft.set("fold_updates", Value::Bool(true));
+            draft.set(crate::migrate::TAKES_UPSERTS, Value::Bool(true));
         }
         for MetadataColumn { column, key, .. } in table.metadata.iter().filter(|of| !of.is_virtual) {
             match key.strip_prefix("headers.") {

@@ -207,7 +207,7 @@ impl KafkaWriter {
             let kind = kind_of(row).unwrap_or(ChangeKind::Insert);
             let (mut value, is_gone) = (plain, !kind.is_addition());
             let is_followed = key.is_some() && keys.peek() == Some(&key);
-            if self.settings.folds_updates && is_followed && kind == ChangeKind::UpdateBefore {
+            if self.settings.is_upsert && is_followed && kind == ChangeKind::UpdateBefore {
                 continue;
             }
             let mut time_ms = envelopes.time_ms(row);
@@ -267,7 +267,7 @@ impl KafkaWriter {
         is_refused: bool,
     ) -> Result<bool> {
         // Where each key has one row, a `-D` is a change by itself. Only joins update with it.
-        let folds = is_followed && self.settings.folds_updates && !self.withheld.is_unique;
+        let folds = is_followed && self.settings.is_upsert && !self.withheld.is_unique;
         match (folds, is_refused) {
             (true, true) => return Ok(true),
             (true, false) => self.deletion.clear(),
@@ -292,9 +292,8 @@ impl KafkaWriter {
             return Ok(());
         }
         let Some(kinds) = batch.changes() else { return Ok(()) };
-        // A sink that folds keeps no record of a `-U`.
-        let is_of_update =
-            !self.settings.folds_updates && kinds.value(row - 1) == ChangeKind::UpdateBefore as i8;
+        // A sink of upserts keeps no record of a `-U`.
+        let is_of_update = !self.settings.is_upsert && kinds.value(row - 1) == ChangeKind::UpdateBefore as i8;
         match (is_of_update, refusal) {
             (true, None) | (false, Some(_)) => self.write_deletion(),
             (true, Some(reason)) if self.settings.format.has_changes() => {

@@ -231,7 +231,15 @@ impl Operator for IntervalJoin {
         let store_row = |(at, time): (usize, &i64)| {
             let (key, own) = (loaded.key(at), Entry { time: *time, count: 0 });
             let entry = key.map(|key| state.columns.insert(side, key, own, loaded.packed.get(at)));
-            ProbingRow { row: at as u32, key, kind: ChangeKind::Insert, entry, own, has_met: false }
+            ProbingRow {
+                row: at as u32,
+                key,
+                kind: ChangeKind::Insert,
+                entry,
+                own,
+                has_met: false,
+                is_replaced: false,
+            }
         };
         let probing = times.values().iter().enumerate().map(store_row).collect();
         drop(state);

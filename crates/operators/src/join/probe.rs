@@ -6,6 +6,9 @@
 //!
 //! Where keys have shelves, the batch is cut into *runs* of only additions or only retractions, within which
 //! the order of results does not matter. A run meets the shelves first, and then the lists.
+//!
+//! The two halves of an update meet each partner together, and no piece ends between their results. Otherwise
+//! every result of a row with many partners would be gone for a while, and a topic would get tombstones.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +44,8 @@ pub(super) struct ProbingRow {
     pub(super) own: Entry,
     /// Whether it has found a partner.
     pub(super) has_met: bool,
+    /// Whether it is taken back, and meets its partners together with the next row, which has its key.
+    pub(super) is_replaced: bool,
 }
 
 /// Which stored rows of its key are candidates for a row.
@@ -148,6 +153,12 @@ impl Probe {
         let (mut by_key, mut is_mixed) = (BTreeMap::<u32, Vec<u32>>::new(), false);
         for (at, row) in self.rows.iter().enumerate().skip(first) {
             let key = row.key.filter(|key| other.shelf(*key).is_some());
+            // An update that meets a shelf is a run of its own.
+            if row.is_replaced && (key.is_some() || !by_key.is_empty()) {
+                self.run_end = if at == first { at + 2 } else { at };
+                by_key.extend(key.filter(|_| at == first).map(|key| (key, vec![at as u32, at as u32 + 1])));
+                break;
+            }
             is_mixed |= row.kind != self.rows[first].kind;
             // Without a shelf all results are in order anyway.
             if is_mixed && (key.is_some() || !by_key.is_empty()) {
@@ -159,8 +170,8 @@ impl Probe {
             }
         }
         for (key, numbers) in by_key {
-            let sign = if self.rows[first].kind == ChangeKind::Insert { 1 } else { -1 };
-            let gain = if counts_for_all { sign * numbers.len() as i64 } else { 0 };
+            let sign = |at: &u32| if self.rows[*at as usize].kind == ChangeKind::Insert { 1 } else { -1 };
+            let gain: i64 = if counts_for_all { numbers.iter().map(sign).sum::<i64>() } else { 0 };
             let reading = shelves.shifting(heads, (1 - self.side, key), gain)?;
             self.shelved.push(ShelfProbe::new(reading, &self.rows, numbers));
         }
@@ -264,23 +275,39 @@ impl Cursor {
         mut add: impl FnMut(Found, &ProbingRow),
     ) {
         let (mut pairs, mut bytes) = (0, 0);
+        let mut follows_retraction = false;
         while let Some(row) = rows.get(self.next) {
+            let (at, new_row) = (self.next as u32, row.is_replaced.then(|| &rows[self.next + 1]));
+            // Its first result may complete an update that has changed the key.
+            let mut is_second_half = follows_retraction && row.kind == ChangeKind::Insert;
             let mut next = self.entry.take().or_else(|| candidates.first(stored, row.key?, row));
             while let Some(entry) = next {
                 let Some(is_candidate) = candidates.judge(stored.entries.get(entry), row) else { break };
                 if is_candidate {
-                    if pairs >= limit || bytes >= BATCH_BYTES {
+                    if (pairs >= limit || bytes >= BATCH_BYTES) && !is_second_half {
                         self.entry = Some(entry);
                         return;
                     }
-                    add(Found::Partner(self.next as u32, entry), row);
+                    is_second_half = false;
+                    let pair_bytes = widest + stored.row(entry).len();
+                    add(Found::Partner(at, entry), row);
                     pairs += 1;
-                    bytes += widest + stored.row(entry).len();
+                    bytes += pair_bytes;
+                    if let Some(new_row) = new_row {
+                        add(Found::Partner(at + 1, entry), new_row);
+                        pairs += 1;
+                        bytes += pair_bytes;
+                    }
                 }
                 next = stored.entries.next(entry);
             }
-            add(Found::End(self.next as u32), row);
+            add(Found::End(at), row);
             self.next += 1;
+            if let Some(new_row) = new_row {
+                add(Found::End(at + 1), new_row);
+                self.next += 1;
+            }
+            follows_retraction = row.kind == ChangeKind::Delete && new_row.is_none();
         }
     }
 }

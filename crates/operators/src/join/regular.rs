@@ -285,8 +285,15 @@ impl RegularJoin {
             // The rows of an update may have other keys and other partners, so none is sure to follow.
             let kind = if is_addition { ChangeKind::Insert } else { ChangeKind::Delete };
             let own = Entry { time: aging.time_of_new(time_of(at).unwrap_or(arrival)), count: 0 };
-            let row =
-                ProbingRow { row: at as u32, key: loaded.key(at), kind, entry: None, own, has_met: false };
+            let row = ProbingRow {
+                row: at as u32,
+                key: loaded.key(at),
+                kind,
+                entry: None,
+                own,
+                has_met: false,
+                is_replaced: false,
+            };
             match row.key {
                 None => applier.probing.push(Some(row)),
                 Some(key) if is_addition => {
@@ -427,6 +434,19 @@ fn is_set(join_type: JoinType, side: usize) -> bool {
     side == RIGHT && !join_type.gives_pairs()
 }
 
+/// Marks each retraction that an addition to its key directly follows.
+fn mark_updates(join_type: JoinType, side: usize, rows: &mut [ProbingRow]) {
+    for at in 1..rows.len() {
+        let (old, new) = (&rows[at - 1], &rows[at]);
+        if old.kind == ChangeKind::Delete && new.kind == ChangeKind::Insert && old.key == new.key {
+            // A row that is shown alone is taken back after its last candidate, which must be before the
+            // first pair of the new row.
+            let is_alone = join_type.gives_pairs() && join_type.shows_alone(side, old.own.count);
+            rows[at - 1].is_replaced = !is_alone;
+        }
+    }
+}
+
 /// A row of one side that is added or taken back meets a stored row, given with the number of its partners.
 #[inline]
 fn meet(
@@ -499,7 +519,8 @@ impl Operator for RegularJoin {
         self.pairing.origin_us = batch.origin_us;
         let mut loaded = self.inputs[side].load(&batch.records, &mut self.store)?;
         self.fetch_shelved(side, &batch, &loaded)?;
-        let (probing, unknown) = self.apply(side, &batch, &mut loaded)?;
+        let (mut probing, unknown) = self.apply(side, &batch, &mut loaded)?;
+        mark_updates(self.pairing.join_type, side, &mut probing);
         if !unknown.is_empty() {
             let cause =
                 if self.ttls[side].is_some() { "it has expired, or never came" } else { "it never came" };

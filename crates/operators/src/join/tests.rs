@@ -377,6 +377,19 @@ fn hot_key_leaves_in_pieces_and_bad_pairs_and_retractions_are_reported() {
 }
 
 #[test]
+fn halves_of_an_update_meet_each_partner_together_and_in_one_piece() {
+    let mut runner = Case { batch_rows: 3, ..Case::new(Inner, FOREVER).changing(RIGHT) }.runner();
+    runner.run("rows x 1 1 | x 2 2 | x 3 3\nrows@1 x 5 1 0");
+    let transcript = runner.run("rows@1 x 5 1 1 | x 6 1 2");
+    let changes = transcript.lines().filter_map(|line| line.strip_prefix("  main "));
+    let changes = Vec::from_iter(changes.filter(|line| !line.starts_with('(')));
+    let update = |left| [format!("-D x {left} {left} x 5 1"), format!("+I x {left} {left} x 6 1")];
+    assert_eq!(changes, [1, 2, 3].map(update).concat());
+    assert!(transcript.contains("(more)"), "{transcript}");
+    assert!(transcript.contains("-D x 2 2 x 5 1\n  main +I x 2 2 x 6 1"), "{transcript}");
+}
+
+#[test]
 fn outer_rows_leave_when_no_partner_can_come_and_late_rows_by_their_side() {
     let case = Case::new(Left, JoinTiming::Interval { lower: 0, upper: 5_000_000, event_time: LEFT });
     let script = "rows x 1 10 | y 2 10\nwm 14\nrows@1 x 3 15 | x 4 14\nrows z 5 14\nwm 15\nwm 19";

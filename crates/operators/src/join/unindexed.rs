@@ -175,6 +175,7 @@ impl<J: IndexedJoin> UnindexedJoin<J> {
                 entry: None,
                 own,
                 has_met: false,
+                is_replaced: false,
             }
         });
         let probing = probing.collect();
