@@ -4,6 +4,8 @@ use weir_proto::v1::{OperatorMetrics, TaskMetrics};
 
 /// Name of the counter of a sink's rows in checkpoints.
 pub(crate) const RECORDS_IN: &str = "records-in";
+/// The same of an operator's bad records.
+pub(crate) const BAD_RECORDS: &str = "bad-records";
 
 /// Counters of a task that has not reported yet: all operators, with zeros.
 pub(crate) fn none_yet<'a>(operators: impl IntoIterator<Item = (&'a str, &'a str)>) -> TaskMetrics {

@@ -15,7 +15,7 @@ use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, OutputTag, Target};
 use weir_proto::v1;
 
-use super::counters::{RECORDS_IN, total};
+use super::counters::{BAD_RECORDS, RECORDS_IN, total};
 use super::rejections::{Rejection, TO_GO_ON};
 
 /// Fewer bad records may be chance.
@@ -164,7 +164,7 @@ impl BadShares {
             let sum = |name: &str| {
                 total(operator.subtasks.iter().filter_map(|subtask| subtask.counters.get(name).copied()))
             };
-            Share { bad: sum("bad-records"), received: sum(RECORDS_IN), emitted: sum("records-out") }
+            Share { bad: sum(BAD_RECORDS), received: sum(RECORDS_IN), emitted: sum("records-out") }
         };
         BadShares(manifest.operators.iter().map(|operator| (operator.uid.clone(), share(operator))).collect())
     }

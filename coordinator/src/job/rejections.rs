@@ -6,15 +6,17 @@
 
 use std::collections::BTreeMap;
 
+use weir_checkpoint::Manifest;
 use weir_connector_api::Registry;
 use weir_core::{OperatorUid, Value, VertexId};
+use weir_graph::bad_records::needs_every_record;
 use weir_graph::geofence::FENCES_CHECK;
 use weir_graph::plan::PlannedRole;
-use weir_graph::rules::{RULES_CHECK, rule_sources};
+use weir_graph::rules::{RULES, RULES_CHECK, rule_sources};
 use weir_graph::{JobPlan, OutputTag, PlannedOperator, Target};
 use weir_proto::v1::OperatorMetrics;
 
-use super::counters;
+use super::counters::{self, BAD_RECORDS};
 use super::record::{JobRecord, drops_bad_records};
 use super::state::TaskState;
 
@@ -34,6 +36,8 @@ pub(super) struct RejectionWatch {
     watched: Vec<WatchedOperator>,
     /// Those that stop a stream when most of their records are bad.
     pub(super) of_stream: Vec<OperatorUid>,
+    /// Those that must not have lost a record, because the job ends.
+    strict: Vec<OperatorUid>,
 }
 
 /// A source or sink whose input ends.
@@ -95,6 +99,10 @@ impl RejectionWatch {
                 if !is_watched || !drops_bad_records(operator) || own.has_dead_letters {
                     continue;
                 }
+                // The counter of `rules` includes rules that were switched off, which cost no record.
+                if operator.kind != RULES {
+                    watch.strict.push(operator.uid.clone());
+                }
                 if !is_paced(operator) {
                     watch.of_stream.push(operator.uid.clone());
                 }
@@ -107,7 +115,27 @@ impl RejectionWatch {
         if !is_stream || plan.options.budget.is_some_and(|budget| budget.percent > MOST_PERCENT) {
             watch.of_stream.clear();
         }
+        if !needs_every_record(plan, |_| !is_stream) {
+            watch.strict.clear();
+        }
         watch
+    }
+
+    /// The first operator that had lost records by this checkpoint, although the job needs every record.
+    /// Tasks fail at such a record, so an earlier run has dropped it: with a budget, or under Weir 0.3.
+    pub(super) fn lost_before(&self, checkpoint: &Manifest) -> Option<Rejection> {
+        let mut strict = checkpoint.operators.iter().filter(|operator| self.strict.contains(&operator.uid));
+        strict.find_map(|operator| {
+            let counts = operator.subtasks.iter().filter_map(|subtask| subtask.counters.get(BAD_RECORDS));
+            let count = Some(counters::total(counts.copied())).filter(|count| *count > 0)?;
+            let sentence = format!(
+                "'{}' met a bad record before the job was restored ({count} in all), so the result is \
+                 incomplete. Correct the records or the job, and run it from the beginning. To finish \
+                 without them, run it from its last checkpoint with -D dead-letters.budget.share=100%",
+                operator.uid
+            );
+            Some(Rejection { operator: operator.uid.clone(), sentence })
+        })
     }
 
     /// The first operator that has rejected all of a bounded input.

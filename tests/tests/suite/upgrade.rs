@@ -19,6 +19,7 @@ use weir_tests::{
 const RELEASE_BEFORE: &str = "87fd1cb7";
 
 const AT_BAD_RECORD: &str = "met a bad record";
+const BUDGET_FLAG: &str = "-D dead-letters.budget.share=100%";
 
 /// Runs for forty seconds. On a very busy machine a job may end before its turn comes.
 const PACED: [(&str, &str); 4] = [
@@ -355,7 +356,13 @@ impl NamedJobCluster {
         // A script whose plan has changed would restart its job after the upgrade.
         assert!(apply("suspended", "-D rate=150 --dry-run").contains("'suspended' is unchanged"));
         self.run("resume suspended");
-        assert!(apply("deleted", "-D rate=0").contains("Revision 3 of 'deleted' is accepted"));
+        let with_budget = format!("-D rate=0 {BUDGET_FLAG}");
+        assert!(apply("deleted", &with_budget).contains("Revision 3 of 'deleted' is accepted"));
+        for name in ["running", "suspended"] {
+            let info = self.user.until(name, Instant::now() + TIMEOUT, has_ended).expect("it ends");
+            assert!(info.contains("Restored   from") && info.contains(AT_BAD_RECORD), "{info}");
+            apply(name, &with_budget);
+        }
         for name in ["running", "suspended", "deleted"] {
             self.ends_as_if_uninterrupted(name);
         }
@@ -404,7 +411,7 @@ fn changed_timeout_makes_a_revision_that_keeps_the_state_of_each_release() {
         std::fs::write(directory.path().join("totals.sql"), script).expect("the directory is ours");
         let cluster = NamedJobCluster::start(directory.path().join("site"), Some("east"));
         let apply = "apply -f ../totals.sql --name suspended -D out=/proc/self/cwd/out/suspended -D rate=150";
-        let said = cluster.run(apply);
+        let said = cluster.run(&format!("{apply} {BUDGET_FLAG}"));
         assert!(said.contains("of 'suspended' is accepted"), "{said}");
         cluster.ends_as_if_uninterrupted("suspended");
     }

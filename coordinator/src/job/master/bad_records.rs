@@ -134,7 +134,8 @@ impl Master {
         }
     }
 
-    /// Fails the job if a source or sink has rejected everything. Returns whether it did.
+    /// Fails the job if a source or sink has rejected everything, or if it is about to finish without records
+    /// that it had dropped before a restore. Returns whether it did.
     pub(super) fn fail_if_all_rejected(&mut self) -> bool {
         let meta = self.ledger.next();
         // Sources that end by an order have not read all their input.
@@ -147,7 +148,9 @@ impl Master {
         if is_stopped || !runs_as_planned {
             return false;
         }
-        let judged = self.rejections.judge(&self.record.lock());
+        let last = self.restore.manifest().filter(|_| self.lifecycle.stage() == Stage::Committing);
+        let lost = last.and_then(|last| self.rejections.lost_before(last));
+        let judged = lost.or_else(|| self.rejections.judge(&self.record.lock()));
         self.fail_for(judged)
     }
 
