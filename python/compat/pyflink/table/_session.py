@@ -25,9 +25,8 @@ from pyflink.util.exceptions import TableException
 
 # Begins the names of the tables and views that the program has not named.
 UNNAMED = "UnnamedTable$"
-# Programs expect what Flink does by default: it merges no updates of an aggregate, prints values as Java does, and
-# fails at a bad record.
-_AS_FLINK = {"table.exec.mini-batch.enabled": "false", "print.style": "flink", keys.FAIL_ON_BAD_RECORD: "true"}
+# Programs expect what Flink does by default: it merges no updates of an aggregate, and prints values as Java does.
+_AS_FLINK = {"table.exec.mini-batch.enabled": "false", "print.style": "flink"}
 
 
 @dataclass(frozen=True)
