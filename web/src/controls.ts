@@ -3,6 +3,7 @@
 /** The labels of the controls that stand for flags. */
 export const CONTROL = {
   rebuild: "Rebuild the state",
+  fromNowOn: "Only from now on",
   fresh: "Start without state",
   since: "Accept a shorter history",
   keepRows: "Keep other rows in",
@@ -23,6 +24,7 @@ const CONTROLS: [command: RegExp, control: string][] = [
   [/`--since[^`]*`|--since(?: earliest| TIME| '[^']+')?/g, `“${CONTROL.since}”`],
   [/`--keep-rows ([^`]+)`|--keep-rows ([^\s,;]+)/g, `“${CONTROL.keepRows}” $1$2`],
   [/`--allow-duplicates`|--allow-duplicates/g, `“${CONTROL.allowDuplicates}”`],
+  [/`--from-now-on`|--from-now-on/g, `“${CONTROL.fromNowOn}”`],
   [/\bpass (?=“)/g, "choose "],
   [/`weir delete --purge[^`]*`/g, "“Remove its state and revisions for good” under “Delete”"],
   [/`weir delete [^`]+`/g, "“Delete”"],

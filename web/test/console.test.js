@@ -118,6 +118,7 @@ operators:
     await open("/jobs/orders/edit");
     await type(orders({ key: "amount" }));
     await press("Review and apply");
+    await dialog().getByLabel("Only from now on").check();
     await see("Does not fit");
     await see("start it empty with “Discard its state”");
     assert.doesNotMatch(await dialog().getByRole("status").first().textContent(), /--[a-z]/);
@@ -136,18 +137,21 @@ operators:
     assert.equal((await named("orders")).revisions.length, 1);
 
     await type(orders({ where: "n >= 1" }));
-    await cluster.json("POST", "/api/named-jobs", { language: "sql", text: orders({ where: "n >= 2" }) });
+    await cluster.json("POST", "/api/named-jobs", { language: "sql", text: orders({ where: "n >= 2" }), from_now_on: true });
     await runs("orders", 2);
     await press("Review and apply");
     await dialog().getByRole("alert").waitFor();
     await press("Back");
     await check("edit");
     await press("Let my text replace it");
-    await order("Review and apply", "Apply");
+    await press("Review and apply");
+    await dialog().getByLabel("Only from now on").check();
+    await press("Apply", dialog());
     await runs("orders", 3);
     await see("Changes in revision 3");
     assert.deepEqual([await page.locator("del").textContent(), await page.locator("ins").textContent()], ["-WHERE n >= 2", "+WHERE n >= 1"]);
     await press("Roll back", page.getByRole("row", { name: /^Revision 1/ }));
+    await dialog().getByLabel("Only from now on").check();
     await press("Roll back", dialog());
     await runs("orders", 4);
     await see("Rollback to revision 1");
@@ -262,6 +266,7 @@ operators:
       await open("/jobs/firsts/edit/1");
       await page.getByLabel("Parameters").fill("key=shop");
       await press("Review and apply");
+      await dialog().getByLabel("Only from now on").check();
       const ways = dialog().getByRole("group", { name: "Ways on" });
       await ways.waitFor();
       assert.deepEqual(await ways.locator("strong").allTextContents(), ["Rebuild the state", "Discard the state that does not fit", "Start without state"]);

@@ -153,7 +153,7 @@ describe("routes", () => {
     await apply("n");
     await writes("1");
     await runs(1);
-    const refused = await apply("shop");
+    const refused = await apply("shop", { from_now_on: true });
     assert.deepEqual([refused.outcome, refused.ways.map(({ field }) => field)], ["REFUSED", ["rebuild", "discard", "fresh"]]);
     await cluster.whileFrozen(async () => {
       const { job } = await apply("shop", { rebuild: true });

@@ -19,8 +19,10 @@ use tracing::Instrument;
 pub(crate) use self::connectors::check_connectors;
 pub(crate) use self::forgotten::check_forgotten;
 pub(crate) use self::one_way::reads_once;
-pub(crate) use self::rebuild::{effects_of_discard, effects_of_fresh, examine_build, source_named, ways_on};
-pub(crate) use self::succession::{Rejection, Succession, examine_revision, keep_steps_if_asked, take_over};
+pub(crate) use self::rebuild::{
+    choose_succession, effects_of_discard, effects_of_fresh, examine_build, source_named, ways_on,
+};
+pub(crate) use self::succession::{Rejection, Succession, keep_steps_if_asked, take_over};
 use crate::job::master::CoordinatorContext;
 use crate::standby_bucket::Bucket;
 

@@ -48,6 +48,8 @@ pub(crate) struct Rejection {
     pub(crate) verdicts: Vec<v1::StateVerdict>,
     /// The store has not answered, or slots are missing.
     pub(crate) may_pass: bool,
+    /// The state fits, so the revision could hold from now on.
+    pub(crate) is_outdated: bool,
 }
 
 impl Rejection {
@@ -318,9 +320,7 @@ pub(crate) async fn take_over(
     settle(&mut judgement, &origin, Consent { discard: &revision.discard, is_new, is_rollback, unpublished });
     match judgement.problems.is_empty() {
         true => Ok(Succession { job, found, judgement, one_way: String::new() }),
-        false => {
-            Err(Rejection { problems: judgement.problems, verdicts: judgement.verdicts, may_pass: false })
-        }
+        false => Err(Rejection { verdicts: judgement.verdicts, ..judgement.problems.into() }),
     }
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct Application {
     pub(crate) base: u32,
     /// The build from which the revision gets its state.
     pub(crate) build: Option<BuildOrder>,
+    /// Its user accepts state that is not what the plan would have computed.
+    pub(crate) from_now_on: bool,
     /// The keyed sinks from which no build is to delete rows; empty to leave that as it is.
     pub(crate) keep_rows: Vec<String>,
 }

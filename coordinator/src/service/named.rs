@@ -150,6 +150,7 @@ impl NamedJobService for NamedJobs {
             retry: true,
             probation_ms: Some(probation_ms),
             rebuild: rebuild || rewind.is_some(),
+            from_now_on: rollback.from_now_on,
             since_unix_ms,
             keep_rows,
             ..Default::default()

@@ -89,6 +89,7 @@ async fn apply(options: ApplyOptions, rewinds: bool) -> anyhow::Result<()> {
         job: Some(job_to_proto(&job)),
         dry_run: options.change.dry_run,
         discard: options.change.discard.clone(),
+        from_now_on: options.change.from_now_on,
         fresh: options.fresh,
         restore_path: options
             .from_savepoint
@@ -116,6 +117,7 @@ async fn rollback(mut jobs: NamedJobs, options: RollbackOptions) -> anyhow::Resu
         revision: to.unwrap_or(0),
         dry_run: change.dry_run,
         discard: change.discard.clone(),
+        from_now_on: change.from_now_on,
         rewind,
         allow_duplicates,
         rebuild,

@@ -191,6 +191,7 @@ pub(crate) fn refusal(problems: Vec<v1::DocumentProblem>, ways: &[v1::WayOn]) ->
     for way in ways {
         let setting = match way.field.as_str() {
             "rebuild" => "spec.rebuild: true".to_owned(),
+            "from_now_on" => "spec.fromNowOn: true".to_owned(),
             "discard" => format!("spec.discard: [{}]", way.discard.join(", ")),
             _ => continue,
         };

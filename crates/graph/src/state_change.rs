@@ -41,6 +41,7 @@ mod lifetimes;
 mod lineage;
 mod meaning;
 mod moved;
+mod outdated;
 mod over;
 mod padding;
 mod pattern;

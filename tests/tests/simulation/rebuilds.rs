@@ -56,8 +56,13 @@ impl User {
         until("the table has keys that will vanish", |world| world.table.keys().any(|key| *key >= 7)).await;
 
         next_build();
-        let rebuilt =
-            self.apply(v1::ApplyJobRequest { rebuild: true, ..request(revision(7, ALL_ROWS), 0) }).await?;
+        let rebuilt = self
+            .apply(v1::ApplyJobRequest {
+                rebuild: true,
+                from_now_on: false,
+                ..request(revision(7, ALL_ROWS), 0)
+            })
+            .await?;
         let mut last = self.until_phase(rebuilt, Phase::Running).await?.revision;
         if rewinds {
             next_step(4);

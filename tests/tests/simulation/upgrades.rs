@@ -113,6 +113,7 @@ pub fn request(graph: v1::JobGraph, probation_ms: u64) -> v1::ApplyJobRequest {
         job: Some(graph),
         probation_ms: Some(probation_ms),
         keep_cut_ms: Some(0),
+        from_now_on: true,
         key: below(u64::MAX).to_string(),
         ..Default::default()
     }

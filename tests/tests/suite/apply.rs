@@ -53,6 +53,8 @@ const ENDLESS_BRANCH: &str = "  - {uid: ticks, kind: datagen, parallelism: 1, ra
   - {uid: unread, kind: blackhole, input: ticks, parallelism: 1}
 ";
 
+const FROM_NOW_ON: &str = "--from-now-on";
+
 /// A cluster, and the file of the job `orders`.
 struct Site {
     cluster: Cluster,
@@ -154,11 +156,11 @@ fn state_follows_a_renamed_view_and_a_dropped_aggregate_does_not_return_empty() 
         (&[], "may keep the column 'most'"),
     ];
     for (count, (edits, answer)) in (100..).step_by(100).zip(revisions) {
-        says(site.apply(edits, &["--probation", "0 s"]), answer);
+        says(site.apply(edits, &["--probation", "0 s", FROM_NOW_ON]), answer);
         produce(&broker, 0..count, "1");
         assert_eq!(are_first_numbers(values(&broker, "out", count).iter().map(String::as_str)), count);
     }
-    refuses(site.run("rollback orders"), "has dropped the aggregate 'max_id'");
+    refuses(site.run("rollback orders --from-now-on"), "has dropped the aggregate 'max_id'");
 }
 
 #[test]
@@ -177,7 +179,7 @@ fn script_is_upgraded_and_rolled_back_with_each_row_once() {
     refuses(site.apply(&[("'in'", "'inn'")], &[]), "orders.sql:2:");
     refuses(site.apply(&[("'out'", "'outt'")], &[]), "outt");
     refuses(site.apply(&[("WHERE note", "WHERE nte")], &[]), "orders.sql:8:");
-    refuses(site.apply(&[("PARTITION BY id", "PARTITION BY note")], &[]), "--discard firsts-");
+    refuses(site.apply(&[("PARTITION BY id", "PARTITION BY note")], &[FROM_NOW_ON]), "--discard firsts-");
     let bounded = ("'in',", "'in', 'scan.bounded.mode' = 'latest-offset',");
     refuses(site.apply(&[bounded], &[]), "it had no end and now has one");
     refuses(site.apply(&[], &["-p", "3"]), "start more workers");
@@ -202,7 +204,7 @@ fn script_is_upgraded_and_rolled_back_with_each_row_once() {
     says(site.apply(&[], &[]), "unchanged");
 
     says(site.apply(&[brittle[0], ("id INT", "id BIGINT")], &strict), "Revision 5 runs");
-    refuses(site.run("rollback orders"), "state-incompatible");
+    refuses(site.run("rollback orders --from-now-on"), "state-incompatible");
     produce(&broker, 0..400, "urgent");
     site.until("revision 5 has failed, and cannot be rolled back");
     says(site.apply(&[("id INT", "id BIGINT")], &[]), "Revision 6 runs");

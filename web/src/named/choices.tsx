@@ -7,6 +7,7 @@ import { Field, Said } from "../parts";
 /** Fields of the request. One that is undefined is not sent, since each route refuses the fields of the others. */
 export interface Choices {
   rebuild?: true;
+  from_now_on?: true;
   fresh?: true;
   discard?: string[];
   retry?: true;
@@ -17,10 +18,14 @@ export interface Choices {
 
 export interface Choosing { choices: Choices; choose(changes: Choices): void }
 
-const WAYS: Record<string, string> = { rebuild: CONTROL.rebuild, discard: "Discard the state that does not fit", fresh: CONTROL.fresh };
-const NO_WAY: Choices = { rebuild: undefined, fresh: undefined, discard: undefined, since_unix_ms: undefined, keep_rows: undefined };
+const WAYS: Record<string, string> = {
+  rebuild: CONTROL.rebuild, from_now_on: CONTROL.fromNowOn, discard: "Discard the state that does not fit", fresh: CONTROL.fresh,
+};
+const NO_WAY: Choices = {
+  rebuild: undefined, from_now_on: undefined, fresh: undefined, discard: undefined, since_unix_ms: undefined, keep_rows: undefined,
+};
 
-const chosenWay = ({ rebuild, fresh, discard }: Choices): string | undefined => (rebuild && "rebuild") || (fresh && "fresh") || (discard && "discard");
+const chosenWay = (choices: Choices): string | undefined => (["rebuild", "fresh", "discard", "from_now_on"] as const).find((field) => choices[field]);
 
 export function Tick({ field, label, choices, choose }: Choosing & { field: "retry" | "allow_duplicates"; label: string }): JSX.Element {
   const toggle = (): void => choose({ [field]: choices[field] ? undefined : true });
@@ -47,6 +52,12 @@ export function Ways({ ways, choices, choose }: Choosing & { ways: WayOn[] }): J
 export function RebuildAnyway({ choices, choose }: Choosing): JSX.Element {
   const toggle = (): void => choose({ ...NO_WAY, rebuild: choices.rebuild ? undefined : true });
   return <label class="check"><input type="checkbox" checked={!!choices.rebuild} onChange={toggle} /> {CONTROL.rebuild}, so that the query also holds for earlier rows</label>;
+}
+
+/** For a change that the cluster would rebuild by itself. */
+export function FromNowOn({ choices, choose }: Choosing): JSX.Element {
+  const toggle = (): void => choose({ ...NO_WAY, from_now_on: choices.from_now_on ? undefined : true });
+  return <label class="check"><input type="checkbox" checked={!!choices.from_now_on} onChange={toggle} /> {CONTROL.fromNowOn}: keep the state, and leave earlier rows as they are</label>;
 }
 
 export function History({ choices: { since_unix_ms: since }, choose }: Choosing): JSX.Element {

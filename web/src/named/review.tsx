@@ -6,7 +6,7 @@ import { CONTROL } from "../controls";
 import { finding } from "../format";
 import { navigateFromHere } from "../navigation";
 import { Badge, Confirm, Problem, Said, Table } from "../parts";
-import { History, KeepRows, RebuildAnyway, Tick, Ways, type Choices, type Choosing } from "./choices";
+import { FromNowOn, History, KeepRows, RebuildAnyway, Tick, Ways, type Choices, type Choosing } from "./choices";
 import { Differences } from "./text";
 
 const FATES: Record<string, [Health, string]> = {
@@ -117,12 +117,14 @@ function DryRun({ pass, ...order }: Order & { pass(passed: Passed | null): void 
   const isPossible = ["APPLIED", "UNCHANGED"].includes(answer?.outcome ?? "");
   const [isRewind, hasWays] = [!!body.rewind, ways.length > 0 && !!after && !body.rewind];
   const readsHistory = !!choices.rebuild || !after;
+  const mayKeep = (!!answer?.job || !!choices.from_now_on) && !!after && !isRewind && ways.every(({ field }) => field !== "from_now_on");
   const mayRebuild = !!choices.rebuild || (!!answer?.job && !!after && !isRewind && !body.restore_path);
   return (
     <>
       {result instanceof Error ? <Problem>{result.message}</Problem> : <div class={`notice ${isPossible ? "" : "bad"}`} role="status">{headline(result, order)}</div>}
       {(answer?.outcome === "FAILED_BEFORE" || choices.retry) && path === NAMED_JOBS && <Tick field="retry" label="Try it again" {...choosing} />}
       {hasWays ? <Ways ways={ways} {...choosing} /> : mayRebuild && <RebuildAnyway {...choosing} />}
+      {mayKeep && <FromNowOn {...choosing} />}
       {isRewind && (!isPossible || choices.allow_duplicates) && (
         <Tick field="allow_duplicates" label={`${CONTROL.allowDuplicates}: appending sinks get the rows for that input a second time`} {...choosing} />
       )}

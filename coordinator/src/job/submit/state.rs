@@ -35,12 +35,16 @@ pub(crate) struct Judgement {
     pub(crate) verdicts: Vec<v1::StateVerdict>,
     /// The aggregates that restored operators lack, each behind the uid of its operator.
     pub(crate) new_aggregates: Vec<(String, String)>,
+    /// The operators and sinks whose earlier results are not those of this job, each with the cause.
+    pub(crate) outdated: Vec<Problem>,
     /// The columns that some stored rows lack after the restore.
     pub(crate) padded: Vec<PaddedColumn>,
     /// What the user must be warned of.
     pub(crate) risks: Vec<Problem>,
     /// Everything that does not fit, by operator and setting or column.
     pub(crate) problems: Vec<Problem>,
+    /// Whether its state is to come from a build that has risks of its own.
+    pub(crate) has_risky_build: bool,
     /// Whether a watermark has run away, and is rewound.
     pub(crate) is_rewound: bool,
 }
@@ -101,7 +105,13 @@ pub(super) async fn judge(
     all.problems.extend(problems_of_old_steps(manifest, job, &found));
     all.problems.extend(sources_fit(manifest, &job.plan, &context.registry).await);
     all.problems.extend(sinks_fit(manifest, job, context));
-    for Verdict { uid, kind, is_new, new_aggregates, padded, notes, risks, .. } in found {
+    for Verdict { uid, kind, is_new, new_aggregates, padded, outdated, notes, risks, .. } in found {
+        all.outdated.extend(outdated.map(|reason| Problem {
+            operator: uid.clone(),
+            field: String::new(),
+            reason,
+            nearest: None,
+        }));
         all.padded.extend(padded);
         all.new_aggregates.extend(new_aggregates.into_iter().map(|name| (uid.clone(), name)));
         let (fate, remarks) = match all.problems.iter().any(|problem| problem.operator == uid) {

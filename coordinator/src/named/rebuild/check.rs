@@ -68,6 +68,7 @@ pub(crate) async fn examine_build(
             }
         }
     }
+    succession.judgement.has_risky_build = !findings.risks.is_empty();
     succession.judgement.risks.extend(findings.risks);
     succession.one_way = match build.order.kind() {
         BuildKind::Reread => String::new(),

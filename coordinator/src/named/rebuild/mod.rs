@@ -1,6 +1,7 @@
 //! Carries out the builds of a named job (decision 0104), beside the driver of its runs.
 
 mod check;
+mod choice;
 mod design;
 mod graft;
 mod rounds;
@@ -15,6 +16,7 @@ use weir_core::JobId;
 use weir_proto::v1;
 
 pub(crate) use self::check::examine_build;
+pub(crate) use self::choice::choose_succession;
 pub(crate) use self::design::source_named;
 use self::design::{Design, Replayed, Stored};
 use self::rounds::Helper;

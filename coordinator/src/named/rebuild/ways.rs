@@ -95,14 +95,22 @@ async fn rebuilding(
     }
 }
 
-/// The ways on after these verdicts; none if they refuse nothing.
+/// The ways on after a refusal; none if the state is not its cause.
 pub(crate) async fn ways_on(
     book: &Book,
     (revision, graph): (&Revision, v1::JobGraph),
-    verdicts: &[v1::StateVerdict],
+    rejection: &Rejection,
     context: &CoordinatorContext,
 ) -> Vec<v1::WayOn> {
-    let with_fate = |fate| verdicts.iter().filter(move |verdict| verdict.fate() == fate);
+    if rejection.is_outdated {
+        let what = "The state stays, and the change holds only for later rows.";
+        let mut ways = vec![way("from_now_on", what, &[])];
+        if let Some((rebuild, is_open)) = Box::pin(rebuilding(book, (revision, graph), context)).await {
+            ways.insert(usize::from(!is_open), rebuild);
+        }
+        return ways;
+    }
+    let with_fate = |fate| rejection.verdicts.iter().filter(move |verdict| verdict.fate() == fate);
     let refused =
         Uids::from_iter(with_fate(StateFate::Refused).map(|verdict| owner_of(&verdict.operator).to_owned()));
     if refused.is_empty() {

@@ -15,8 +15,8 @@ use crate::feature_level;
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
 use crate::job::submit::{in_form_of, repeated_output, taken_sessions, whole_job, with_functions};
 use crate::named::{
-    Rejection, Succession, check_connectors, check_forgotten, effects_of_discard, effects_of_fresh,
-    examine_build, examine_revision, keep_steps_if_asked, ways_on,
+    Rejection, Succession, check_connectors, check_forgotten, choose_succession, effects_of_discard,
+    effects_of_fresh, keep_steps_if_asked, ways_on,
 };
 use crate::named_book::{Application, Book, BuildOrder, Declaration, Novelty, Revision};
 use crate::sealing::{self, Owner};
@@ -70,6 +70,9 @@ pub(super) fn check_request(request: &v1::ApplyJobRequest) -> Result<(), String>
             && (request.fresh || !request.restore_path.is_empty()) =>
         {
             Err("a rebuild computes the state itself: give neither a savepoint nor a fresh start".to_owned())
+        }
+        None if request.rebuild && request.from_now_on && request.owner.is_none() => {
+            Err("a change holds either for all rows or from now on: give one of the two".to_owned())
         }
         None if !request.rebuild && request.since_unix_ms.is_some() => {
             Err("'since' belongs to a rebuild: ask for one, or leave it out".to_owned())
@@ -140,7 +143,17 @@ fn application(
     };
     let (retries, suspends, owner) = (request.retry, request.suspend, request.owner);
     let rewinds = asks_for_rewind(graph.config.get(REWIND_WATERMARK));
-    Application { revision, retries, rewinds, suspends, owner, base: request.base_revision, build, keep_rows }
+    Application {
+        revision,
+        retries,
+        rewinds,
+        suspends,
+        owner,
+        base: request.base_revision,
+        build,
+        from_now_on: request.from_now_on,
+        keep_rows,
+    }
 }
 
 /// **Errors**: a name that the graph lacks. With a typing error, the sink that is meant would lose rows.
@@ -274,7 +287,7 @@ impl NamedJobs {
         let book = self.book_of(&graph.name);
         let mut revision = applied.revision.clone();
         revision.shown.number = book.next_number();
-        let ways = ways_on(&book, (&revision, graph), &rejection.verdicts, &self.context).await;
+        let ways = ways_on(&book, (&revision, graph), rejection, &self.context).await;
         if ways.first().is_some_and(|way| way.field == "rebuild") {
             for problem in &mut rejection.problems {
                 problem.reason =
@@ -282,37 +295,6 @@ impl NamedJobs {
             }
         }
         ways
-    }
-
-    /// How a revision gets its state. Takes the order of a build back if none is needed.
-    async fn succession(
-        &self,
-        book: &Book,
-        (revision, build): (&Revision, &mut Option<BuildOrder>),
-        graph: &v1::JobGraph,
-        is_of_resource: bool,
-    ) -> Result<Succession, Rejection> {
-        let plain = || Box::pin(examine_revision(book, revision, graph.clone(), &self.context));
-        let has_past = book.state.writer > 0 || book.run.is_some() && !book.state.path.is_empty();
-        let Some(order) = build.take().filter(|_| has_past) else { return plain().await };
-        if is_of_resource {
-            let is_unfit = |verdict: &v1::StateVerdict| verdict.fate() == v1::StateFate::Refused;
-            match plain().await {
-                Err(rejection) if rejection.verdicts.iter().any(is_unfit) => {}
-                outcome => return outcome,
-            }
-        }
-        let trial = build.insert(order).clone();
-        let built =
-            Box::pin(examine_build(book, &book.trial_build(trial), (revision, graph.clone()), &self.context))
-                .await?;
-        match built {
-            Some(succession) => Ok(succession),
-            None => {
-                *build = None;
-                plain().await
-            }
-        }
     }
 
     /// The digest of the present revision if that is this graph in the form of an earlier release, and else
@@ -374,9 +356,7 @@ impl NamedJobs {
         revision.shown.number = book.next_number();
         let step_risks =
             keep_steps_if_asked(&book, &revision, applied.build.is_some(), graph, context).await?;
-        let is_of_resource = applied.owner.is_some();
-        let mut succession =
-            self.succession(&book, (&revision, &mut applied.build), graph, is_of_resource).await?;
+        let mut succession = Box::pin(choose_succession(&book, applied, &revision, graph, context)).await?;
         let plan = &succession.job.plan;
         if plan.options.checkpoints.interval.is_none() {
             let reason =
@@ -388,8 +368,7 @@ impl NamedJobs {
             return Err(Rejection::of(format!("'{}' replaces rows when its input ends: {cure}", sink.uid)));
         }
         if let Some(fixed) = with_settings_at_submission(&succession.job, graph, &context.listing()).await? {
-            succession =
-                self.succession(&book, (&revision, &mut applied.build), &fixed, is_of_resource).await?;
+            succession = Box::pin(choose_succession(&book, applied, &revision, &fixed, context)).await?;
             *graph = fixed;
         }
         let mut risks = check_connectors(&succession, context).await?;

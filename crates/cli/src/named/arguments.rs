@@ -99,6 +99,9 @@ pub(crate) struct Change {
     /// Drop the state of this operator if it is gone, or if its state does not fit.
     #[arg(long, value_name = "UID", value_delimiter = ',')]
     pub(super) discard: Vec<String>,
+    /// Keep the state although this query would have computed another: the change holds only for later rows.
+    #[arg(long, conflicts_with = "rebuild")]
+    pub(super) from_now_on: bool,
     /// Wait until the revision has passed its probation, and not only for its first checkpoint.
     #[arg(long, conflicts_with = "detached")]
     pub(super) until_stable: bool,
@@ -215,6 +218,7 @@ mod tests {
             "apply a.sql --since 7d",
             "apply a.sql --fresh --since 7d",
             "apply a.sql --rebuild --fresh",
+            "apply a.sql --rebuild --from-now-on",
             "apply a.sql --rebuild --since soon",
             "rollback a --rewind --rebuild",
             "rollback a --allow-duplicates",

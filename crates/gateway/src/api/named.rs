@@ -56,6 +56,9 @@ pub(super) struct Declaration {
     /// The uids of operators whose state is dropped if they are gone, or if it no longer fits.
     #[serde(default)]
     discard: Vec<String>,
+    /// Keep the state although this query would have computed another: the change holds only for later rows.
+    #[serde(default)]
+    from_now_on: bool,
     /// Start without any state.
     #[serde(default)]
     fresh: bool,
@@ -99,6 +102,7 @@ pub(super) async fn apply(call: Call, wanted: Declaration) -> Result<Json<v1::Ap
         }),
         dry_run: wanted.dry_run,
         discard: wanted.discard,
+        from_now_on: wanted.from_now_on,
         fresh: wanted.fresh,
         restore_path: wanted.restore_path,
         retry: wanted.retry,
@@ -124,6 +128,8 @@ pub(super) struct Rollback {
     dry_run: bool,
     /// The uids of operators whose state is dropped if they are gone, or if it no longer fits.
     discard: Vec<String>,
+    /// Keep the state although this query would have computed another: the change holds only for later rows.
+    from_now_on: bool,
     /// With the same key, a request that is sent again does not roll the rollback back. At most 64 bytes.
     key: String,
     /// Go back to the state that the revision has left, correct the keyed sinks, and read the input since
@@ -146,6 +152,7 @@ pub(super) async fn rollback(call: Call, wanted: Rollback) -> Result<Json<v1::Ap
         revision: wanted.revision,
         dry_run: wanted.dry_run,
         discard: wanted.discard,
+        from_now_on: wanted.from_now_on,
         key: wanted.key,
         rewind: wanted.rewind,
         allow_duplicates: wanted.allow_duplicates,

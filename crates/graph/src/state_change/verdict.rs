@@ -26,6 +26,7 @@ use super::derived_ttl::is_relay;
 use super::growth::can_count_running_time;
 use super::lineage::{Lineage, Step, Stream, family, is_finer};
 use super::meaning::{Digest, Meaning, digest};
+use super::outdated::outdated;
 use super::padding::{PaddedColumn, Reach, reach};
 use super::places::{Unions, rivals};
 use super::{notation_of, operator_changes};
@@ -78,6 +79,8 @@ pub struct Verdict {
     pub new_aggregates: Vec<String>,
     /// The columns that some of its stored rows lack. The next change is judged with them.
     pub padded: Vec<PaddedColumn>,
+    /// Why its state, or what a sink has written, is not what the new plan would have made of earlier rows.
+    pub outdated: Option<String>,
     /// Harmless changes, which hold from the restore on.
     pub notes: Vec<String>,
     /// What the user must be warned of.
@@ -132,7 +135,7 @@ fn judged(old: &Lineage<'_>, new: &Lineage<'_>, catalog: &dyn Catalog) -> Vec<Ve
             None if is_relay(step.operator) => judge.refuse_to_drop_rows(),
             None => judge.added(),
         }
-        judge.verdict
+        Verdict { outdated: outdated(step, old), ..judge.verdict }
     };
     let gets_results =
         |step: &Step<'_>| old.restored_by(step.operator).is_some_and(|of| of.keeping().is_some());

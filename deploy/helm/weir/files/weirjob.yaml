@@ -36,7 +36,7 @@ spec:
               properties:
                 name: {type: string, maxLength: 128}
             spec:
-              description: What is to run. A change upgrades the job, and keeps its state.
+              description: What is to run. A change upgrades the job, and keeps or rebuilds its state.
               type: object
               x-kubernetes-validations:
                 - {rule: has(self.sql) != has(self.job), message: give exactly one of sql and job}
@@ -58,7 +58,10 @@ spec:
                   additionalProperties: {type: string}
                 suspend: {type: boolean, description: "Stops the job at a checkpoint, and keeps its state."}
                 rebuild:
-                  description: If the state does not fit a change, computes it anew from the sources while the job runs.
+                  description: If a change needs other state, computes it anew from the sources, also where Weir would ask first.
+                  type: boolean
+                fromNowOn:
+                  description: Keeps the state although the query would have computed another, so a change holds only for later rows.
                   type: boolean
                 since:
                   description: "For a rebuild, accepts a history that begins only then: a time, a duration like 7d, or earliest."

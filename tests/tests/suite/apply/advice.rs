@@ -7,7 +7,7 @@ use weir_testkit::KafkaBroker;
 use weir_tests::eventually;
 
 use super::rebuild::{ORDERS, SUMS, TOTALS, WINDOWS, amount, has_sums, produce, site, table};
-use super::{SCRIPT, Site, are_first_numbers, broker, refuses, says, values};
+use super::{FROM_NOW_ON, SCRIPT, Site, are_first_numbers, broker, refuses, says, values};
 
 const DOUBLED: [(&str, &str); 1] = [("SUM(amount)", "SUM(2 * amount)")];
 const REBUILD: [&str; 1] = ["--rebuild"];
@@ -157,13 +157,27 @@ fn mean_beside_an_old_sum_has_all_rows_after_a_rebuild() {
     let broker = broker(&["in", "totals"]);
     let site = sums(&broker, &[]);
     let with_mean = [("total INT)", "total INT, mean INT)"), ("SUM(amount)", "SUM(amount), AVG(amount)")];
-    refuses(site.apply(&with_mean, &[]), "may have counted different rows; pass --rebuild");
-    says(site.apply(&with_mean, &REBUILD), "Revision 2 runs");
+    refuses(site.apply(&with_mean, &[FROM_NOW_ON]), "may have counted different rows; pass --rebuild");
+    says(site.apply(&with_mean, &[]), "Revision 2 runs");
     produce(&broker, 20..40);
     let mean = |shop| (shop..40).step_by(5).map(amount).sum::<usize>() / 8;
     let means = (0..5).map(|shop| (format!("{{\"k\":{shop}}}"), vec![Json::from(mean(shop))]));
     let means = BTreeMap::from_iter(means);
     eventually("the means of all orders", || table(&broker, "totals", &["mean".to_owned()]) == means);
+}
+
+#[test]
+fn changed_filter_is_rebuilt_unasked_or_refused_once_records_have_expired() {
+    let broker = broker(&["in", "totals"]);
+    let site = sums(&broker, &[]);
+    says(site.apply(&[("amount >= 0", "shop < 2")], &[]), "Revision 2 runs");
+    has_sums(&broker, 0..20, |id| (id % 5 < 2).then(|| amount(id)));
+
+    tokio::runtime::Runtime::new().unwrap().block_on(broker.delete_records("in", 0, 3));
+    refuses(site.apply(&[], &[]), "or pass --from-now-on");
+    says(site.apply(&[], &[FROM_NOW_ON]), "Revision 3 runs");
+    produce(&broker, 20..40);
+    has_sums(&broker, 0..40, |id| (id >= 20 || id % 5 < 2).then(|| amount(id)));
 }
 
 #[test]
@@ -178,14 +192,14 @@ fn new_aggregate_may_decide_once_the_windows_before_it_have_closed() {
     says(site.apply(&[], &[]), "Revision 1 runs");
     let carried = [("total INT)", "total INT, most INT)"), ("SUM(1)", "SUM(1), MAX(amount)")];
     let deciding = [carried[0], carried[1], ("window_end;", "window_end HAVING MAX(amount) >= 0;")];
-    says(site.apply(&carried, &["--probation", "0 s"]), "Revision 2 runs");
+    says(site.apply(&carried, &["--probation", "0 s", FROM_NOW_ON]), "Revision 2 runs");
     site.run("checkpoint orders").unwrap();
-    refuses(site.apply(&deciding, &[]), "lacks the earlier rows of the aggregate 'max_amount'");
+    refuses(site.apply(&deciding, &[FROM_NOW_ON]), "lacks the earlier rows of the aggregate 'max_amount'");
     let mut count = 1;
     eventually("the window of the first order has closed", || {
         produce(&broker, count..count + 1);
         count += 1;
-        site.apply(&deciding, &["--dry-run"]).is_ok()
+        site.apply(&deciding, &["--dry-run", FROM_NOW_ON]).is_ok()
     });
     assert!(values(&broker, "out", 1)[0].starts_with("0,1"));
 }

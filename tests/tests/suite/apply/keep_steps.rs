@@ -41,7 +41,7 @@ fn keys_with_whole_microseconds_are_refused_and_go_on_with_their_steps() {
     let said = site.run(&format!("savepoint orders {}/saved", site.directory.path().display())).unwrap();
     let savepoint = said.split("Path: ").nth(1).unwrap().lines().next().unwrap().trim();
 
-    refuses(site.apply(&[CUT], &[]), ADVICE);
+    refuses(site.apply(&[CUT], &[FROM_NOW_ON]), ADVICE);
     let check = ["sql", "-f", site.file.to_str().unwrap(), "--check", "-s", savepoint];
     refuses(site.user.run(&check), ADVICE);
     says(site.user.run(&[check.as_slice(), &KEEP].concat()), "can start from this savepoint");
@@ -89,7 +89,7 @@ fn sink_with_a_whole_time_in_its_key_is_refused_and_keeps_its_keys_with_its_step
     assert!(whole_key.contains("00:00:00.001001"), "{whole_key}");
     site.run("checkpoint orders").unwrap();
 
-    refuses(site.apply(&[CUT_SOURCE], &[]), "its key has the time 'ts'");
+    refuses(site.apply(&[CUT_SOURCE], &[FROM_NOW_ON]), "its key has the time 'ts'");
     says(site.apply(&[CUT_SOURCE], &KEEP), "Revision 2 runs");
     send(&site, 1, "1,2026-01-01 00:00:00.001001\n");
     assert_eq!(keys_of(&broker, &[0, 1])[1], whole_key);
@@ -126,14 +126,14 @@ fn rebuild_replaces_whole_times_in_the_keys_of_a_sink_after_a_refused_apply_or_r
     send(&site, 0, "0,2026-01-01 00:00:00.001001\n1,2026-01-01 00:00:00.001002\n");
     has_counts(&site, &broker, &[1, 1]);
 
-    refuses(site.apply(&[CUT_SOURCE], &[]), "its key has the time 'ts'");
+    refuses(site.apply(&[CUT_SOURCE], &[FROM_NOW_ON]), "its key has the time 'ts'");
     says(site.apply(&[CUT_SOURCE], &rebuild), "Revision 2 runs");
     has_counts(&site, &broker, &[2]);
 
     // Like one that 0.3 ran on the steps of 0.2, revision 2 now cuts the times that the state has whole.
     says(site.apply(&[], &rebuild), "Revision 3 runs");
     has_counts(&site, &broker, &[1, 1]);
-    let refusal = site.run("rollback orders --to 2").unwrap_err();
+    let refusal = site.run("rollback orders --to 2 --from-now-on").unwrap_err();
     assert!(refusal.contains("roll back with --rebuild") && !refusal.contains(ADVICE), "{refusal}");
     says(site.apply(&[CUT_SOURCE], &[KEEP.as_slice(), &["--probation", "0 s"]].concat()), "Revision 4 runs");
     send(&site, 1, "2,2026-01-01 00:00:00.001002\n");

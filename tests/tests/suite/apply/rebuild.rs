@@ -9,7 +9,7 @@ use weir_core::random::{Random, SplitMix64};
 use weir_testkit::{KafkaBroker, PostgresServer, quick_or_long};
 use weir_tests::{Cluster, ClusterOptions, eventually};
 
-use super::{Site, broker, refuses, says, values};
+use super::{FROM_NOW_ON, Site, broker, refuses, says, values};
 
 pub(super) const ORDERS: &str = "SET 'execution.checkpointing.interval' = '300 ms';
 CREATE TABLE orders (id INT, shop INT, amount INT, at AS TO_TIMESTAMP_LTZ(id * 1000, 3),
@@ -137,7 +137,7 @@ fn rewind_undoes_a_wrong_filter_and_a_rebuild_deletes_the_rows_that_vanish() {
     refuses(site.run("rollback orders --rewind"), "has not kept that state");
     has_sums(&broker, 0..100, |id| Some(amount(id)));
 
-    says(site.apply(&[("amount >= 0", "shop = 1")], &[]), "Revision 2 runs");
+    says(site.apply(&[("amount >= 0", "shop = 1")], &[FROM_NOW_ON]), "Revision 2 runs");
     produce(&broker, 100..200);
     has_sums(&broker, 0..200, |id| (id < 100 || id % 5 == 1).then(|| amount(id)));
     says(site.run("rollback orders --rewind"), "Revision 3 runs");
@@ -259,7 +259,7 @@ fn rewind_does_not_delete_the_rows_that_a_partial_rebuild_has_kept() {
     has_sums(&broker, 0..5, |id| Some(amount(id)));
     tokio::runtime::Runtime::new().unwrap().block_on(broker.delete_records("in", 0, 3));
     says(site.apply(&[], &["--rebuild", "--since", "earliest"]), "Revision 2 runs");
-    says(site.apply(&[("amount >= 0", "shop = 1")], &[]), "Revision 3 runs");
+    says(site.apply(&[("amount >= 0", "shop = 1")], &[FROM_NOW_ON]), "Revision 3 runs");
     refuses(site.run("rollback orders --rewind"), "so their rows would be deleted");
     says(site.run("rollback orders --rewind --to 1 --dry-run"), "loses all that the query does not give");
     says(site.run("rollback orders --rewind --keep-rows totals-kafka_sink"), "Revision 4 runs");
@@ -275,7 +275,7 @@ fn rewind_does_not_delete_the_rows_from_before_a_fresh_start() {
     has_sums(&broker, 0..3, |id| Some(amount(id)));
     let latest = ("earliest-offset", "latest-offset");
     says(site.apply(&[latest], &["--fresh"]), "Revision 2 runs");
-    says(site.apply(&[latest, ("amount >= 0", "shop = 1")], &[]), "Revision 3 runs");
+    says(site.apply(&[latest, ("amount >= 0", "shop = 1")], &[FROM_NOW_ON]), "Revision 3 runs");
     produce(&broker, 3..5);
     refuses(site.run("rollback orders --rewind"), "the rows from before that would be deleted");
     says(site.run("rollback orders --rewind --keep-rows totals-kafka_sink"), "Revision 4 runs");
@@ -346,7 +346,7 @@ fn padded_column_decides_nothing_until_its_rows_are_read_again() {
           SELECT *, ROW_NUMBER() OVER (PARTITION BY shop ORDER BY id DESC) AS n FROM orders) WHERE n = 1;
         INSERT INTO totals SELECT shop, id AS total FROM newest;";
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), newest].concat());
-    let at_once = ["--probation", "0 s"];
+    let at_once = ["--probation", "0 s", FROM_NOW_ON];
     let mut count = 0;
     let mut runs = |edits: &[(&str, &str)], flags: &[&str]| {
         says(site.apply(edits, flags), " runs");
@@ -359,10 +359,10 @@ fn padded_column_decides_nothing_until_its_rows_are_read_again() {
     let lack = "its stored rows lack the column 'amount'";
     runs(&[], &[]);
     runs(&carried, &at_once);
-    refuses(site.apply(&filtered, &["--dry-run"]), lack);
+    refuses(site.apply(&filtered, &["--dry-run", FROM_NOW_ON]), lack);
     // A change that pads nothing hands the column on.
     runs(&[carried[0], carried[1], ("'300 ms'", "'200 ms'")], &at_once);
-    refuses(site.apply(&filtered, &["--dry-run"]), lack);
+    refuses(site.apply(&filtered, &["--dry-run", FROM_NOW_ON]), lack);
     says(site.run("reread orders orders"), "The reread is done");
     let answer = site.apply(&filtered, &["--dry-run"]).unwrap_or_else(|refusal| refusal);
     assert!(!answer.contains(lack), "{answer}");
@@ -423,9 +423,8 @@ fn follow_random_edits(seed: u64, edit_count: usize) {
         let answer = site.apply(&[], &[]);
         let text = answer.clone().unwrap_or_else(|refusal| refusal);
         let first_flag = text.split_whitespace().find(|word| word.starts_with("--"));
-        // An accepted edit is exact, unless it says that it holds only for later rows.
-        if answer.is_err() || text.contains("from now on") {
-            assert!(answer.is_ok() || first_flag.is_some_and(|flag| flag.starts_with("--rebuild")), "{text}");
+        if answer.is_err() {
+            assert!(first_flag.is_some_and(|flag| flag.starts_with("--rebuild")), "{text}");
             says(site.apply(&[], &["--rebuild"]), " runs");
         }
         produce(&broker, 50 * number..50 * (number + 1));

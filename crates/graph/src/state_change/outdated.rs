@@ -1,0 +1,51 @@
+//! Finds state that fits the new plan, but is not what that plan would have computed from the start (pure).
+
+use super::lineage::{Lineage, Step};
+use crate::descriptor::OperatorKind;
+
+/// Why the state of a step is that of another query, if it is. That of a sink is what it has written.
+pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>) -> Option<String> {
+    if step.inputs.is_empty() || only_passes_rows(step) {
+        return None;
+    }
+    let mut sources = step.inputs.iter().flat_map(|input| input.sources.iter());
+    let Some(before) = old.restored_by(step.operator) else {
+        let source = sources.find(|uid| old.step(uid).is_some())?;
+        return Some(format!("it is new, and would lack the records that '{source}' has read"));
+    };
+    let had = before.aggregates();
+    if let Some(name) = step.aggregates().into_iter().find(|name| !had.contains(name)) {
+        return Some(format!("the new aggregate '{name}' would lack the earlier rows"));
+    }
+    (0..step.inputs.len().min(before.inputs.len())).find_map(|side| changed_input(before, step, side))
+}
+
+/// What it keeps only serves to pass later rows on. The steps behind it are judged by themselves.
+fn only_passes_rows(step: &Step<'_>) -> bool {
+    use OperatorKind::*;
+    matches!(step.kind, LastRows(_) | FinalRows(_) | Changelog(_) | NewestRows(_) | UpsertByKey(_))
+        || matches!(step.kind, KeptIds(_) | Call(_) | Lookup(_) | Time(_) | ChangeTime(_))
+}
+
+fn changed_input(before: &Step<'_>, step: &Step<'_>, side: usize) -> Option<String> {
+    let (was, is) = (&before.inputs[side], &step.inputs[side]);
+    if was.rows != is.rows {
+        return Some(
+            "it gets other rows, and the earlier ones would stay as the old query chose them".into(),
+        );
+    }
+    let is_sink = step.kind == OperatorKind::Sink;
+    let held = match is_sink {
+        true => is.columns.keys().map(String::as_str).collect(),
+        false => step.held_columns(side),
+    };
+    held.into_iter().find_map(|name| {
+        let new = is.columns.get(name)?;
+        match was.columns.get(name) {
+            Some(old) if old.digest == new.digest => None,
+            Some(_) => Some(format!("earlier rows would keep their old values of '{name}'")),
+            None if is_sink || step.keeps_rows() => Some(format!("earlier rows would lack '{name}'")),
+            None => None,
+        }
+    })
+}
