@@ -154,6 +154,10 @@ impl Plans {
         self.plan.operators_in(role)
     }
 
+    pub(super) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
     /// The shares of the sinks that divide their state in this manifest.
     pub(super) fn divide_sinks(&self, manifest: &Manifest) -> BTreeMap<OperatorUid, Shares> {
         let before = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();

@@ -13,6 +13,7 @@ use super::state::TaskKey;
 use super::submit::{RestorePoint, forget_foreign_watermarks};
 use crate::meta::JobMeta;
 use crate::recovery::plan::{restore, restore_alone};
+use crate::splits::restored::forget_unnamed;
 
 pub(super) struct Restore {
     /// The last checkpoint, or the one that the job was started from, if it was read.
@@ -67,7 +68,15 @@ impl Restore {
         self.tasks.clear();
         let Some(point) = &self.point else { return Ok(Splits::new()) };
         let divided = job.divide_sinks(&point.manifest);
-        let restored = restore(&point.manifest, &job.plan, point.unclaimed, &divided)?;
+        let mut restored = restore(&point.manifest, &job.plan, point.unclaimed, &divided)?;
+        forget_unnamed(&mut restored.splits, &point.manifest, &job.plan, job.registry());
+        for (uid, own) in &restored.splits {
+            let open = BTreeSet::from_iter(own.open.iter().map(|split| split.index));
+            let operators = restored.tasks.values_mut().flat_map(|task| &mut task.operators);
+            for source in operators.filter(|operator| operator.uid == *uid) {
+                source.state.splits.retain(|split| split.is_finished || open.contains(&split.index));
+            }
+        }
         self.tasks = restored.tasks;
         forget_foreign_watermarks(&mut self.tasks, &point.manifest, job);
         Ok(restored.splits)

@@ -103,6 +103,17 @@ pub trait Replay: Send + Sync {
     /// **Errors**: the input behind them is gone. A rewind is refused with this message.
     async fn check_rewind(&self, settings: &BTreeMap<String, Value>, splits: &[SavedSplit]) -> Result<()>;
 
+    /// Whether a split that was saved under the settings `before` is of data that `now` does not name. A
+    /// restore leaves it out.
+    fn is_unnamed(
+        &self,
+        _before: &BTreeMap<String, Value>,
+        _now: &BTreeMap<String, Value>,
+        _description: &Value,
+    ) -> bool {
+        false
+    }
+
     /// Whether a snapshot would get the source past this failure, as after a truncation. Pure.
     fn is_cured_by_snapshot(&self, _code: &str, _message: &str) -> bool {
         false

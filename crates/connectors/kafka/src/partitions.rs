@@ -110,6 +110,11 @@ pub fn list(settings: &SourceSettings, schema_versions: &SchemaVersions) -> Resu
     ask(settings, question)
 }
 
+/// The names of the topics that this one may mirror. After a promotion, a source reads such mirrors.
+pub fn originals(topic: &str) -> impl Iterator<Item = &str> {
+    topic.match_indices('.').map(|(dot, _)| &topic[dot + 1..])
+}
+
 fn is_target(settings: &SourceSettings) -> bool {
     settings.keys.as_ref().is_some_and(|keys| keys.is_target)
 }

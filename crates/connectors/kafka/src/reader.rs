@@ -195,9 +195,7 @@ impl KafkaReader {
         let has_more = bound.is_some() && bound != end;
         let end = bound.or(end);
         if !self.settings.takes(&topic) {
-            tracing::warn!(
-                "'{topic}' is no longer among the topics of this source, but is read: its state has it"
-            );
+            tracing::info!("'{topic}' is read in the place of a topic of this source: its state has it");
         }
         self.keys.iter_mut().for_each(|keys| keys.decoder.set_schema_versions(schema_versions.clone()));
         self.decoder.set_schema_versions(schema_versions);

@@ -11,14 +11,14 @@ use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
 use weir_connector_api::{OperatorError, Result, SettingsMap, checked};
-use weir_core::Settings;
+use weir_core::{Settings, Value};
 use weir_formats::SchemaVersions;
 
 use crate::client::{Logged, TIMEOUT, explained, failed};
 use crate::fetcher::LOST;
 use crate::landmarks::Landmarks;
 use crate::native::configs::{self, Resource};
-use crate::partitions::{PartitionSplit, ask, list_with, offsets};
+use crate::partitions::{PartitionSplit, ask, list_with, offsets, originals};
 use crate::round::{ROUND, Reached, Round, RoundPartition};
 use crate::sender::blocking;
 use crate::shared::ask_with_isolation;
@@ -324,6 +324,15 @@ impl Replay for KafkaSource {
     fn is_ahead(&self, built: &[SavedSplit], served: &[SavedSplit]) -> bool {
         let [built, served] = [built, served].map(|splits| Reached::of(splits).unwrap_or_default());
         built.0.values().any(|(split, offset)| served.find(split).is_some_and(|(_, served)| offset > served))
+    }
+
+    fn is_unnamed(&self, before: &SettingsMap, now: &SettingsMap, description: &Value) -> bool {
+        let is_same = ["topic", "topic_regex"].into_iter().all(|name| before.get(name) == now.get(name));
+        let Ok(PartitionSplit { topic, .. }) = PartitionSplit::of_value(description) else { return false };
+        let (before, now) = (Settings::new("", before), Settings::new("", now));
+        let (was_taken, is_taken) = (read_topic_filter(&before), read_topic_filter(&now));
+        let is_mirror = !was_taken(&topic) && originals(&topic).any(&is_taken);
+        !is_same && !is_taken(&topic) && !is_mirror
     }
 
     async fn check_rewind(&self, settings: &SettingsMap, splits: &[SavedSplit]) -> Result<()> {

@@ -22,10 +22,10 @@ use weir_connector_api::places::Places;
 use weir_connector_api::promotion::{OnMirror, Outlook};
 use weir_connector_api::rehearsal::{RehearsalInput, RehearsalRequest};
 use weir_connector_api::replay::Replay;
-use weir_connector_api::{ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
+use weir_connector_api::{OperatorError, ReaderContext, Result, Source, SourceFactory, SourceReader, Split};
 use weir_core::{Settings, SplitIndex, Value};
 
-use crate::partitions::{PartitionSplit, commit, discover, list};
+use crate::partitions::{PartitionSplit, commit, discover, list, originals};
 use crate::reader::{KafkaReader, group_offset};
 use crate::sender::blocking;
 use crate::source_settings::SourceSettings;
@@ -85,6 +85,21 @@ impl Source for SourceSettings {
         let found = blocking(move || discover(&self, &known)).await;
         // Waiting corrects no password, certificate or right, so a restart does not wait for that.
         found.map_err(|error| if error.code == super::client::REFUSED { error.permanent() } else { error })
+    }
+
+    fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
+        // A source with an end discovers no partitions, so it would read nothing of another topic.
+        for description in descriptions.iter().filter(|_| self.discovery_interval.is_none()) {
+            let topic = PartitionSplit::of_value(description)?.topic;
+            if !self.takes(&topic) && !originals(&topic).any(|original| self.takes(original)) {
+                let reason = format!(
+                    "it has an end, and has not finished the topic '{topic}': name that topic again, or \
+                     start the job without state"
+                );
+                return Err(OperatorError::user(super::client::TOPIC, reason));
+            }
+        }
+        Ok(())
     }
 
     async fn resume_at_standby(

@@ -1,10 +1,11 @@
 //! Finds state that fits the new plan, but is not what that plan would have computed from the start (pure).
 
 use super::lineage::{Lineage, Step};
+use super::verdict::LOCATING;
 use crate::descriptor::OperatorKind;
 
 /// Why the state of a step is that of another query, if it is. That of a sink is what it has written.
-pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>) -> Option<String> {
+pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>, new: &Lineage<'_>) -> Option<String> {
     if step.inputs.is_empty() || only_passes_rows(step) {
         return None;
     }
@@ -13,11 +14,27 @@ pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>) -> Option<String> {
         let source = sources.find(|uid| old.step(uid).is_some())?;
         return Some(format!("it is new, and would lack the records that '{source}' has read"));
     };
+    let moved = |uid: &String| {
+        let name = changed_location(old.step(uid)?, new.step(uid)?)?;
+        Some(format!("it has rows from before the '{name}' of '{uid}' was changed"))
+    };
+    if let Some(cause) = sources.find_map(moved) {
+        return Some(cause);
+    }
     let had = before.aggregates();
     if let Some(name) = step.aggregates().into_iter().find(|name| !had.contains(name)) {
         return Some(format!("the new aggregate '{name}' would lack the earlier rows"));
     }
     (0..step.inputs.len().min(before.inputs.len())).find_map(|side| changed_input(before, step, side))
+}
+
+/// A setting by which a source may read other data than before.
+pub(super) fn changed_location(before: &Step<'_>, source: &Step<'_>) -> Option<&'static str> {
+    let (was, is) = (&before.operator.settings, &source.operator.settings);
+    // A session of MQTT follows its topics, and a new uid would lose the messages that wait in it.
+    let is_locating = |name: &&str| *name != "topic" || source.operator.kind != "mqtt_source";
+    let names = LOCATING.into_iter().chain(["table_path", "topic_regex"]);
+    names.filter(is_locating).find(|name| was.get(*name) != is.get(*name))
 }
 
 /// What it keeps only serves to pass later rows on. The steps behind it are judged by themselves.

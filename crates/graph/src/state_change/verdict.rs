@@ -26,7 +26,7 @@ use super::derived_ttl::is_relay;
 use super::growth::can_count_running_time;
 use super::lineage::{Lineage, Step, Stream, family, is_finer};
 use super::meaning::{Digest, Meaning, digest};
-use super::outdated::outdated;
+use super::outdated::{changed_location, outdated};
 use super::padding::{PaddedColumn, Reach, reach};
 use super::places::{Unions, rivals};
 use super::{notation_of, operator_changes};
@@ -135,7 +135,7 @@ fn judged(old: &Lineage<'_>, new: &Lineage<'_>, catalog: &dyn Catalog) -> Vec<Ve
             None if is_relay(step.operator) => judge.refuse_to_drop_rows(),
             None => judge.added(),
         }
-        Verdict { outdated: outdated(step, old), ..judge.verdict }
+        Verdict { outdated: outdated(step, old, new), ..judge.verdict }
     };
     let gets_results =
         |step: &Step<'_>| old.restored_by(step.operator).is_some_and(|of| of.keeping().is_some());
@@ -389,16 +389,11 @@ impl Judge<'_> {
 
     /// Data may have moved, so another place is no reason to refuse. The values may hold secrets.
     fn location(&mut self, before: &Step<'_>) {
-        let [was, is] = [before, self.step].map(|step| &step.operator.settings);
-        // A session of MQTT follows its topics, and a new uid would lose the messages that wait in it.
-        let is_locating = |name: &&str| *name != "topic" || self.step.operator.kind != "mqtt_source";
-        if let Some(name) =
-            LOCATING.into_iter().filter(is_locating).find(|name| was.get(*name) != is.get(*name))
-        {
+        if let Some(name) = changed_location(before, self.step) {
             self.warn(format!(
-                "its '{name}' has changed, and it goes on from the splits and positions in the savepoint. If \
-                 this is other data, rows can be skipped, and state mixes both: to read it from its start, \
-                 give the source a new uid (in SQL, the table a new name)"
+                "its '{name}' has changed, and it goes on from the positions that it has there. If this is \
+                 other data, the state mixes both: to read it from its start, give the source a new uid (in \
+                 SQL, the table a new name)"
             ));
         }
     }

@@ -181,6 +181,20 @@ fn changed_filter_is_rebuilt_unasked_or_refused_once_records_have_expired() {
 }
 
 #[test]
+fn state_from_another_topic_is_rebuilt_or_goes_on_with_the_named_topic_alone() {
+    let broker = broker(&["in", "live", "totals"]);
+    let site = sums(&broker, &[]);
+    broker.produce("live", &[(0, "", Some("0,0,7"))]);
+    says(site.apply(&[("'in'", "'live'")], &[]), "Revision 2 runs");
+    has_sums(&broker, 0..1, |_| Some(7));
+
+    says(site.apply(&[], &[FROM_NOW_ON]), "Revision 3 runs");
+    broker.produce("live", &[(0, "", Some("0,0,1000"))]);
+    produce(&broker, 20..25);
+    has_sums(&broker, 0..25, |id| Some(amount(id) + if id == 0 { 7 } else { 0 }));
+}
+
+#[test]
 fn new_aggregate_may_decide_once_the_windows_before_it_have_closed() {
     let broker = broker(&["in", "out"]);
     let dating = broker.configure_topic("in", "message.timestamp.type", "LogAppendTime");
