@@ -49,6 +49,7 @@ use super::budget::BudgetWatch;
 use super::checkpointing::Checkpointing;
 use super::discovery::Discovery;
 use super::failure;
+use super::held_sources::HeldSources;
 use super::lifecycle::{Action, Event, EventContext, Lifecycle, Stage, StartReason};
 use super::orders::{CheckpointRequest, Orders, Reply, RescaleResult, TakenCheckpoint};
 use super::plans::Plans;
@@ -239,6 +240,7 @@ pub(crate) struct Master {
     pace: Pace,
     scaling: Scaling,
     switched_off: SwitchedOff,
+    held_sources: HeldSources,
     /// By the uid of a watermark with `advance_when_idle`.
     quiet_subtasks: BTreeMap<String, QuietSubtasks>,
     story: Story,
@@ -311,6 +313,7 @@ impl Master {
             scaling: Scaling::new(id, context.cluster.clone()),
             unjudged_count: 0,
             switched_off: SwitchedOff::default(),
+            held_sources: HeldSources::default(),
             quiet_subtasks: BTreeMap::new(),
             job: Plans::new(job, context.registry.clone()),
             context,

@@ -12,6 +12,7 @@ mod discovery;
 pub(crate) mod dispose;
 pub(crate) mod documents;
 pub(crate) mod failure;
+mod held_sources;
 pub(crate) mod last_output;
 pub(crate) mod launch;
 pub(crate) mod letters;

@@ -60,6 +60,7 @@ pub(crate) fn orders(
             restores: Vec::new(),
             careful: deployable.suspect_rows.iter().map(careful).collect(),
             early_sources: early_sources.clone(),
+            releases_held_sources: true,
         });
         order.tasks.push((*task).into());
         order.restores.extend(deployable.restores.get(task).cloned());

@@ -281,6 +281,10 @@ declare! {
         /// `watermark` with `advance_when_idle`: the time, in milliseconds since 1970, since which its source
         /// is known to have been without rows for that long; 0 while it is not.
         QUIET_SINCE = Gauge("quietSinceMs");
+        /// Sources of rules, fences and other broadcasts: 1 until they have read what was there at the start.
+        IS_CATCHING_UP = Gauge("isCatchingUp");
+        /// Sources of events: 1 while they wait for the sources of broadcasts to catch up.
+        AWAITS_BROADCASTS = Gauge("awaitsBroadcasts");
         /// `group_aggregate`, `top_n`: keys that have expired in memory. Keys on disk are not counted.
         KEYS_EXPIRED = Gauge("keysExpired");
         /// `geofence`, `live`: rows of this attempt at exactly 0/0, which were not taken as positions.

@@ -20,7 +20,7 @@ use crate::rules::{Book, Mode, Version, switches_at_barrier};
 pub const GEOFENCE: &str = "geofence";
 /// The kind that accepts or refuses fences; only the planner adds it to a job.
 pub const FENCES_CHECK: &str = "fences_check";
-/// The setting that the planner fills in for a second input that ends.
+/// The setting by which the planner says that the second input ends. A value in a job has no effect.
 pub const WAIT_FOR_FENCES: &str = "wait_for_fences";
 /// The event time of the output.
 pub const EVENT_TIME: &str = "event_time";

@@ -168,6 +168,9 @@ pub fn appended(events: &Schema, added: Vec<Field>) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields.collect::<Fields>(), events.metadata().clone()))
 }
 
+/// The notice by which a source learns that its job has read what its broadcasts had at the start.
+pub const RELEASE_NOTICE: &str = "broadcasts-are-read";
+
 /// Schema of the verdicts of the check: a rule as JSON, and why it was refused if it was.
 pub fn verdict_schema() -> SchemaRef {
     let fields = vec![Field::new("rule", DataType::Utf8, false), Field::new("refusal", DataType::Utf8, true)];

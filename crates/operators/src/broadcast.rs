@@ -2,8 +2,8 @@
 //!
 //! A check with one subtask gives a verdict on each record. Accepted versions come to every subtask, and wait
 //! there for the next barrier. So the output of one checkpoint is made with one set of them. Before the first
-//! barrier of a job they do not wait: it reads those that were there before it, and should not run without
-//! them for a whole interval.
+//! barrier of a job they do not wait: its events are not held back for every kind of source, and should not
+//! go without them for a whole interval.
 //!
 //! The barrier of an aborted checkpoint may have passed some subtasks. So the others switch for it too.
 //!

@@ -131,6 +131,7 @@ struct Deployment {
     restores: BTreeMap<TaskKey, v1::TaskRestore>,
     suspect_guards: BTreeMap<VertexId, Vec<(usize, SuspectGuard)>>,
     early_sources: Vec<String>,
+    may_hold_sources: bool,
 }
 
 impl Attempts {
@@ -239,6 +240,7 @@ impl Attempts {
                 key: task,
                 source: deployment.sources.get(&task).cloned().unwrap_or_default(),
                 early_sources: deployment.early_sources.clone(),
+                may_hold_source: deployment.may_hold_sources,
                 region_sources: region_sources(task),
                 log_seat: log_seats.remove(&task),
                 gate,
@@ -701,6 +703,7 @@ impl Deployment {
             restores: BTreeMap::new(),
             suspect_guards: BTreeMap::new(),
             early_sources: order.early_sources,
+            may_hold_sources: order.releases_held_sources,
         };
         for operator in order.careful {
             let rows = operator.rows.iter().map(|row| (row.row, row.set_aside));

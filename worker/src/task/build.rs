@@ -29,6 +29,7 @@ use weir_operator_api::{Operator, OperatorContext};
 
 use weir_state::{MemoryBudget, StateStores};
 
+use super::broadcast_start::BroadcastStart;
 use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
 use super::detached_watermark;
@@ -115,6 +116,8 @@ pub struct TaskParts {
     pub source: SourcePart,
     /// The uids of the job's sources that have finished no split.
     pub early_sources: Vec<String>,
+    /// Whether its source may wait for the broadcasts of the job.
+    pub may_hold_source: bool,
     /// The sources of its region on this worker.
     pub region_sources: SourceWatermarks,
     /// Its seat, if its source reads a shared log.
@@ -498,6 +501,15 @@ impl TaskParts {
         source.role = SourceRole::of(planned);
         if planned.iter().any(|operator| operator.settings.contains_key(ADVANCE_WHEN_IDLE)) {
             source.stall.want_caught_up();
+        }
+        // Such a reader is caught up only when all its records are confirmed, which a busy one never is.
+        let cannot_confirm = source.reader.discards_confirmed_input();
+        if self.may_hold_source {
+            let (registry, gauges) = (&self.environment.registry, self.gauges(&source.uid));
+            source.start = BroadcastStart::of(&self.plan, self.key.vertex, registry, &source.stall, gauges);
+        }
+        if cannot_confirm && !source.start.is_held() {
+            source.start.finish();
         }
         Box::new(source)
     }

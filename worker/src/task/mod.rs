@@ -5,6 +5,7 @@ mod acceptance;
 mod allowance;
 pub mod bad_log;
 mod batch_limit;
+mod broadcast_start;
 pub mod build;
 pub mod chain;
 pub mod counters;

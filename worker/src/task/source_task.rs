@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -13,8 +14,10 @@ use weir_checkpoint::SplitState;
 use weir_connector_api::{SourceEvent, SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall};
 use weir_core::planted::{self, planted};
 use weir_core::{Barrier, EventTime, OperatorUid, Passage, SplitIndex};
+use weir_graph::rules::RELEASE_NOTICE;
 
 use super::batch_limit::BatchLimit;
+use super::broadcast_start::BroadcastStart;
 use super::counters::TaskActivity;
 use super::listening::ListeningTime;
 use super::log_cuts::LogCuts;
@@ -48,11 +51,13 @@ pub struct TaskSource {
     pub watermark_interval: Duration,
     /// Splits that are paused, because they are ahead of others in event time.
     pub held_back: BTreeSet<SplitIndex>,
-    /// The reader is not asked for events: all that it reads is ahead, and it cannot pause single splits.
+    /// The reader is not asked for events: it waits for broadcasts, or all that it reads is ahead and it
+    /// cannot pause single splits.
     pub is_paused: bool,
     /// Sizes its batches, if the chain calls a function.
     pub(super) batch_limit: Option<BatchLimit>,
     pub(super) role: SourceRole,
+    pub(super) start: BroadcastStart,
     pub(super) unconfirmed: Unconfirmed,
     /// The positions at the barrier behind which it stops.
     pub(super) stopped_at: Option<Vec<SplitPosition>>,
@@ -83,6 +88,7 @@ impl TaskSource {
             is_paused: false,
             batch_limit: None,
             role: SourceRole::Ordinary,
+            start: BroadcastStart::Done,
             unconfirmed,
             stopped_at: None,
             pace,
@@ -126,7 +132,8 @@ pub async fn run(
             continue;
         }
         listen(runner, &mut listening, (source.open_splits, &source.stall)).await?;
-        source.is_paused = is_ahead(runner) && source.pauses_as_a_whole();
+        source.start.follow(source.open_splits, &source.stall);
+        source.is_paused = is_ahead(runner) && source.pauses_as_a_whole() || source.start.is_held();
         if let Some(ahead) = runner.chain.splits_ahead().filter(|ahead| **ahead != source.held_back) {
             source.held_back.clone_from(ahead);
             source.reader.hold_back(ahead);
@@ -164,6 +171,7 @@ pub async fn run(
     // Nobody waits for a source that has ended.
     runner.counters.alignment.set_own(None);
     source.pace.stand_aside();
+    source.start.finish();
     if matches!(end, SourceEnd::OfInput | SourceEnd::Ordered(StopMode::Drain)) {
         runner.chain.watermark(EventTime::MAX)?;
         runner.send_output().await?;
@@ -180,11 +188,17 @@ async fn begin(runner: &mut TaskRunner, source: &mut TaskSource) -> Result<(), T
     // Before any rows: a split that was idle at the checkpoint may have got records since.
     tell_backlog(runner, &source.stall)?;
     tell_if_round_is_read(runner, source)?;
-    // The others would wait for a paused source for ever.
-    if let Some(group) = runner.chain.alignment_group().filter(|_| source.role != SourceRole::Paused) {
+    source.start.begin(runner.counters.operators[0].metrics.records_out.load(Relaxed) > 0);
+    join_alignment(runner, source);
+    runner.send_output().await
+}
+
+/// The others would wait for a paused source for ever, and a held one waits for them.
+fn join_alignment(runner: &mut TaskRunner, source: &TaskSource) {
+    let reads = source.role != SourceRole::Paused && !source.start.is_held();
+    if let Some(group) = runner.chain.alignment_group().filter(|_| reads) {
         runner.counters.alignment.join(group);
     }
-    runner.send_output().await
 }
 
 /// Waits while memory is short. `false` if the source must not read yet: orders are not held up for that.
@@ -315,6 +329,11 @@ async fn obey(runner: &mut TaskRunner, source: &mut TaskSource, order: TaskOrder
             source.cuts.pass(checkpoint);
             runner.overtake_timer.passed(checkpoint);
             source.unconfirmed.abort(checkpoint);
+            return Ok(false);
+        }
+        TaskOrder::Notice { text, .. } if text == RELEASE_NOTICE => {
+            source.start.finish();
+            join_alignment(runner, source);
             return Ok(false);
         }
         TaskOrder::Notice { operator, text } => {
@@ -549,7 +568,8 @@ async fn next(
         if is_paused || listening_since + SILENT_AFTER <= clock.monotonic() {
             source.pace.stand_aside();
         }
-        let is_paused_still = is_ahead(runner) && pauses_as_a_whole;
+        source.start.follow(source.open_splits, &source.stall);
+        let is_paused_still = is_ahead(runner) && pauses_as_a_whole || source.start.is_held();
         let is_aligned = runner.chain.splits_ahead().is_none_or(|ahead| *ahead == source.held_back)
             && is_paused_still == is_paused;
         match woken {

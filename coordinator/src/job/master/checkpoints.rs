@@ -128,6 +128,7 @@ impl Master {
             checks_objects: request.is_some(),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
+                || self.held_sources.awaits_checkpoint()
                 // A barrier could overtake a parent row, and publish its child without it.
                 || self.job.has_sinks_in_step()
                 // The first checkpoint past a snapshot ends its guard, so none of its rows may be in flight.

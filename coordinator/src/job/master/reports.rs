@@ -4,12 +4,15 @@ use weir_checkpoint::{OperatorTaskState, SubtaskState, TaskState as KeptState};
 use weir_connector_api::metrics::WARNING;
 use weir_core::error::report;
 use weir_core::{ErrorDomain, SubtaskIndex, VertexId, WorkerId};
+use weir_graph::plan::PlannedRole;
+use weir_graph::rules::RELEASE_NOTICE;
 use weir_proto::v1::{self, Failure};
 
 use super::Master;
 use crate::checkpoint::complete::read_output;
 use crate::checkpoint::failure::task_name;
 use crate::job::failure;
+use crate::job::held_sources::HeldStep;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::quiet_sources::{QuietReport, quiet_since};
 use crate::job::state::{TaskKey, TaskState, reported_state};
@@ -173,6 +176,7 @@ impl Master {
                 self.rejections.reported(task, self.now());
                 self.stop_at_limit(&metrics);
                 self.answer_quiet_watermarks(task, &metrics);
+                self.answer_held_source(task, &metrics);
             }
             if self.lifecycle.task_state(task).is_some_and(|state| !state.is_final()) {
                 self.count_bad(task, &metrics);
@@ -214,6 +218,36 @@ impl Master {
                     text: all_since.to_string(),
                     allowance: None,
                     is_end_published: false,
+                });
+            }
+        }
+    }
+
+    /// Releases a source that waits for the broadcasts of its job, or takes the next step towards that.
+    fn answer_held_source(&mut self, task: TaskKey, metrics: &v1::TaskMetrics) {
+        let vertices = &self.job.plan.vertices;
+        let is_source =
+            |task: TaskKey| vertices[task.vertex.index()].operators[0].role == PlannedRole::Source;
+        if !is_source(task) || self.lifecycle.stage() != Stage::Running {
+            return;
+        }
+        let token = self.task_token(task);
+        if !self.held_sources.reported(task, token.clone(), metrics) {
+            return;
+        }
+        let sources =
+            self.lifecycle.tasks().filter(|(of, state)| is_source(*of) && *state != TaskState::Finished);
+        let unfinished: Vec<_> = sources.map(|(source, _)| (source, self.task_token(source))).collect();
+        match self.held_sources.next_step(&unfinished) {
+            HeldStep::Wait => {}
+            HeldStep::Ask(request) => self.checkpointing.ask(request),
+            HeldStep::Release => {
+                let Some(link) = self.attempt.link_of(task) else { return };
+                link.notify(v1::Notify {
+                    token: Some(token),
+                    task: Some(task.into()),
+                    text: RELEASE_NOTICE.to_owned(),
+                    ..v1::Notify::default()
                 });
             }
         }

@@ -30,6 +30,8 @@ use crate::reports::CurrentConsumer;
 
 /// How often the brokers are asked.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The same while somebody may wait for the reader to catch up for the first time.
+const FIRST_INTERVAL: Duration = Duration::from_millis(300);
 /// The default of the brokers' `producer.id.expiration.ms`.
 const PRODUCER_EXPIRY_MS: i64 = 86_400_000;
 
@@ -110,6 +112,9 @@ async fn watch(
     clock: Arc<dyn Clock>,
     stall: Stall,
 ) {
+    let mut unreached = None;
+    // The wish for a confirmation comes just after the reader has opened.
+    let mut is_first = true;
     loop {
         let asked_unix_us = clock.wall_unix_us();
         let known: Vec<(SplitIndex, ReadPartition)> =
@@ -132,8 +137,9 @@ async fn watch(
             Some((readable, written))
         });
         let Ok(Some((ends, written))) = asked.await else { return };
-        if written.is_some_and(|written| is_caught_up(&partitions.lock(), &written)) {
-            stall.set_caught_up(asked_unix_us);
+        let asked = written.map(|ends| AskedEnds { asked_unix_us, ends });
+        if let Some(unix_us) = asked.and_then(|asked| reached(&partitions.lock(), asked, &mut unreached)) {
+            stall.set_caught_up(unix_us);
         }
         let now_ms = clock.wall_unix_us() / 1000;
         for (split, end) in ends {
@@ -144,8 +150,35 @@ async fn watch(
                 show(known, end, now_ms, &gauges);
             }
         }
-        clock.sleep(INTERVAL).await;
+        let is_awaited = stall.is_caught_up_wanted() && stall.caught_up().is_none();
+        clock
+            .sleep(if std::mem::take(&mut is_first) || is_awaited { FIRST_INTERVAL } else { INTERVAL })
+            .await;
     }
+}
+
+/// Where the partitions ended at some time.
+struct AskedEnds {
+    asked_unix_us: i64,
+    ends: Vec<(SplitIndex, Option<i64>)>,
+}
+
+/// The time of the newest ends that were read. A busy topic is always ahead of its reader, so `unreached`
+/// keeps earlier ends until the reader has passed them.
+fn reached(
+    partitions: &BTreeMap<SplitIndex, ReadPartition>,
+    asked: AskedEnds,
+    unreached: &mut Option<AskedEnds>,
+) -> Option<i64> {
+    if is_caught_up(partitions, &asked.ends) {
+        *unreached = None;
+        return Some(asked.asked_unix_us);
+    }
+    let passed = unreached.take_if(|earlier| is_caught_up(partitions, &earlier.ends));
+    let is_whole =
+        |of: &AskedEnds| of.ends.len() == partitions.len() && of.ends.iter().all(|(_, end)| end.is_some());
+    *unreached = unreached.take().filter(is_whole).or(Some(asked));
+    passed.map(|earlier| earlier.asked_unix_us)
 }
 
 /// Whether the brokers have told the end of every partition, and all are read up to there.
@@ -253,6 +286,11 @@ mod tests {
         assert!(!is_caught_up(&partitions, &ends(Some(101))), "a record is unread");
         assert!(!is_caught_up(&partitions, &ends(None)), "its broker is away");
         assert!(!is_caught_up(&partitions, &ends(None)[..1]), "it was added after the request");
+        let mut unreached = Some(AskedEnds { asked_unix_us: 1, ends: ends(Some(100)).to_vec() });
+        let mut ask = |asked_unix_us| {
+            reached(&partitions, AskedEnds { asked_unix_us, ends: ends(Some(101)).to_vec() }, &mut unreached)
+        };
+        assert_eq!([ask(2), ask(3)], [Some(1), None], "a busy topic is read up to an earlier end");
     }
 
     #[test]

@@ -269,8 +269,7 @@ fn correct_results(operator: &mut ResolvedOperator, input: Option<CorrectedStrea
         _ => RowKeys::default(),
     };
     operator.output = with_changes(&operator.output, keys);
-    let waits = operator.settings.get(WAIT_FOR_FENCES);
-    let waits = waits.is_some_and(|value| *value == Value::Bool(true) || value.as_text() == Some("true"));
+    let waits = operator.settings.get(WAIT_FOR_FENCES) == Some(&Value::Bool(true));
     if operator.inputs.len() > 1 && !waits {
         let reason = "cannot correct events while fences change, because past positions would be judged by \
                       today's fences: list the fences in 'fences', or read them from a source that ends";

@@ -79,7 +79,7 @@ pub(super) fn choose_switch(operator: &mut ResolvedOperator, options: &JobOption
     }
 }
 
-/// Positions wait for fences that come from one source with an end, unless the job says otherwise.
+/// Positions wait for the end of the fences if all their sources end, whatever the job says.
 pub(super) fn choose_wait(
     operator: &mut ResolvedOperator,
     before: &[ResolvedOperator],
@@ -88,12 +88,17 @@ pub(super) fn choose_wait(
     let (OperatorKind::Geofence(_), [_, verdicts]) = (&operator.kind, operator.inputs.as_slice()) else {
         return;
     };
-    let mut sender = &before[verdicts.from];
-    while let [input] = sender.inputs.as_slice() {
-        sender = &before[input.from];
+    let mut ends = Vec::new();
+    for step in before {
+        let source = || catalog.source(&step.kind_name, &Settings::new(&step.uid, &step.settings));
+        ends.push(match step.kind {
+            OperatorKind::Source => source().is_some_and(|source| source.is_bounded),
+            _ => step.inputs.iter().all(|input| ends.get(input.from) == Some(&true)),
+        });
     }
-    let source = || catalog.source(&sender.kind_name, &Settings::new(&sender.uid, &sender.settings));
-    if sender.kind == OperatorKind::Source && source().is_some_and(|source| source.is_bounded) {
-        operator.settings.entry(WAIT_FOR_FENCES.to_owned()).or_insert(Value::Bool(true));
+    if ends[verdicts.from] {
+        operator.settings.insert(WAIT_FOR_FENCES.to_owned(), Value::Bool(true));
+    } else {
+        operator.settings.remove(WAIT_FOR_FENCES);
     }
 }

@@ -92,10 +92,10 @@ fn plan(settings: &str) -> Result<JobPlan, String> {
 
 #[test]
 fn fences_are_broadcast_and_a_job_does_not_cut_off_those_that_it_waits_for() {
-    for (settings, cut_off) in [("key: [k]", 0), ("key: [k], wait_for_fences: false", 1)] {
+    for settings in ["key: [k]", "key: [k], wait_for_fences: false"] {
         let plan = plan(settings).expect("it is valid");
         assert_eq!(plan.edges.iter().filter(|edge| edge.partitioning == Partitioning::Broadcast).count(), 1);
-        assert_eq!(rule_sources(&plan).len(), cut_off, "{settings}");
+        assert_eq!(rule_sources(&plan).len(), 0, "{settings}");
     }
 }
 
