@@ -192,6 +192,7 @@ impl Driver {
                 book.passes_on(&origin.store, &origin.manifest) && point.store.is_empty();
         }
         job.splits = enumerate(&job.plan, &judgement.known, &self.context.listing()).await?;
+        Box::pin(super::rebuild::undo_own_commits(book, &mut job, &self.context)).await?;
         job.risks = judgement.risks;
         let announced = self.announce(book, &job).await?;
         let starts = |now: &mut Book| {

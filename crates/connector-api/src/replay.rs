@@ -103,6 +103,14 @@ pub trait Replay: Send + Sync {
     /// **Errors**: the input behind them is gone. A rewind is refused with this message.
     async fn check_rewind(&self, settings: &BTreeMap<String, Value>, splits: &[SavedSplit]) -> Result<()>;
 
+    /// Moves the `listed` splits of a source without state back to where the served ones began. The
+    /// coordinator asks if the source starts at offsets that its own job has committed.
+    ///
+    /// **Errors**: its system does not answer.
+    async fn start_as_served(&self, _request: ReplayRequest<'_>, _listed: &mut [Split]) -> Result<()> {
+        Ok(())
+    }
+
     /// Whether a split that was saved under the settings `before` is of data that `now` does not name. A
     /// restore leaves it out.
     fn is_unnamed(

@@ -1,11 +1,11 @@
 //! The ways on for a revision whose state does not fit, and what each of them gives the sinks.
 
 use weir_connector_api::Registry;
-use weir_core::{Problem, Value};
+use weir_core::Problem;
 use weir_proto::v1::{self, StateFate};
 
 use super::check::examine_build;
-use super::scope::{self, Uids, settings_of};
+use super::scope::{self, Uids};
 use crate::job::master::CoordinatorContext;
 use crate::job::submit::{PreparedJob, examine, owner_of};
 use crate::named::stand_ins::keyed_sinks;
@@ -52,9 +52,6 @@ pub(crate) fn effects_of_fresh(job: &PreparedJob, registry: &Registry) -> Vec<Pr
              query does not give stay"
         } else if registry.sink(&step.kind).is_some() {
             "it gets rows a second time for all records that the sources read again"
-        } else if settings_of(step).get("start").and_then(Value::as_text) == Some("group") {
-            "it begins at its group's offsets, which the job has committed itself, so all results lack the \
-             records before them"
         } else {
             return None;
         };

@@ -10,7 +10,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use weir_connector_api::replay::{History, Replay, ReplayProgress, ReplayRequest, SavedSplit};
-use weir_connector_api::{OperatorError, Result, SettingsMap, checked};
+use weir_connector_api::{OperatorError, Result, SettingsMap, Split, checked};
 use weir_core::{Settings, Value};
 use weir_formats::SchemaVersions;
 
@@ -324,6 +324,19 @@ impl Replay for KafkaSource {
     fn is_ahead(&self, built: &[SavedSplit], served: &[SavedSplit]) -> bool {
         let [built, served] = [built, served].map(|splits| Reached::of(splits).unwrap_or_default());
         built.0.values().any(|(split, offset)| served.find(split).is_some_and(|(_, served)| offset > served))
+    }
+
+    async fn start_as_served(&self, request: ReplayRequest<'_>, listed: &mut [Split]) -> Result<()> {
+        let survey = Survey::of(request.settings, request.served, None).await?;
+        for split in listed {
+            let own = PartitionSplit::of_value(&split.description)?;
+            let live = survey.partitions.iter().find(|live| live.split.is_same_partition(&own));
+            if let Some(LivePartition { served: Some((served, _)), low, high, .. }) = live {
+                let start = served.start.min(*high).max(*low);
+                split.description = PartitionSplit { start, ..own }.to_value();
+            }
+        }
+        Ok(())
     }
 
     fn is_unnamed(&self, before: &SettingsMap, now: &SettingsMap, description: &Value) -> bool {

@@ -195,6 +195,21 @@ fn state_from_another_topic_is_rebuilt_or_goes_on_with_the_named_topic_alone() {
 }
 
 #[test]
+fn fresh_start_and_later_rebuild_begin_where_the_group_first_began() {
+    let broker = broker(&["in", "totals"]);
+    let orders = ORDERS.replace("'scan.startup.mode' = 'earliest-offset'", "'properties.group.id' = 'shop'");
+    let site = site(&broker, &[orders.as_str(), &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
+    produce(&broker, 0..20);
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    has_sums(&broker, 0..20, |id| Some(amount(id)));
+    site.run("checkpoint orders").unwrap();
+    says(site.apply(&DOUBLED, &["--fresh"]), "Revision 2 runs");
+    has_sums(&broker, 0..20, |id| Some(2 * amount(id)));
+    says(site.apply(&[], &REBUILD), "Revision 3 runs");
+    has_sums(&broker, 0..20, |id| Some(amount(id)));
+}
+
+#[test]
 fn new_aggregate_may_decide_once_the_windows_before_it_have_closed() {
     let broker = broker(&["in", "out"]);
     let dating = broker.configure_topic("in", "message.timestamp.type", "LogAppendTime");
