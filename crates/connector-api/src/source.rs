@@ -113,6 +113,8 @@ pub enum SplitEvent {
     Finished(SplitIndex),
     /// The split has records that wait for their turn, so the next `Waited` is no silence of it.
     Backlogged(SplitIndex),
+    /// The outside system has [confirmed](Stall::confirm_empty) that the split has no records.
+    Empty(SplitIndex),
     /// The source has waited `waited_us` microseconds for rows of all added splits, whichever of them had
     /// some. Time under backpressure does not count. Sent about every `pipeline.auto-watermark-interval`.
     Waited {
@@ -235,7 +237,17 @@ impl Stall {
         self.backlog.lock().lane_events.push(SplitEvent::Finished(lane));
     }
 
-    /// The lanes that were opened and closed since the last call, in order.
+    /// The outside system has confirmed that a split has no records, some time after others had theirs. It
+    /// is idle until its first rows. If no split has records yet, none may be named: the first rows of one
+    /// would make those of the others late.
+    pub fn confirm_empty(&self, split: SplitIndex) {
+        let events = &mut self.backlog.lock().lane_events;
+        if !events.contains(&SplitEvent::Empty(split)) {
+            events.push(SplitEvent::Empty(split));
+        }
+    }
+
+    /// The lanes that were opened and closed since the last call, and the splits found empty, in order.
     pub fn lane_events(&self) -> Vec<SplitEvent> {
         std::mem::take(&mut self.backlog.lock().lane_events)
     }

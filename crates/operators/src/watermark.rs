@@ -568,6 +568,7 @@ impl SplitTracker for Watermark {
             SplitEvent::Added(split) => self.tracker.on_added(split),
             SplitEvent::Queued(split) => self.tracker.on_queued(split),
             SplitEvent::Backlogged(split) => self.tracker.on_backlogged(split),
+            SplitEvent::Empty(split) => self.tracker.on_empty(split),
             SplitEvent::Unassigned { .. } if self.tracker.ceiling().is_some() => self.end_round(out),
             SplitEvent::Unassigned { waited_us } => self.tracker.on_unassigned(waited_us),
             SplitEvent::Finished(split) => self.tracker.on_finished(split),

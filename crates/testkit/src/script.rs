@@ -247,6 +247,7 @@ fn split_event(text: &str) -> Event {
         Some(("add", index)) => SplitEvent::Added(split(index)),
         Some(("queue", index)) => SplitEvent::Queued(split(index)),
         Some(("finish", index)) => SplitEvent::Finished(split(index)),
+        Some(("empty", index)) => SplitEvent::Empty(split(index)),
         Some(("bound", index)) => return Event::AtBound(split(index)),
         Some(("wait", time)) => SplitEvent::Waited { waited_us: micros(time) },
         Some(("none", time)) => SplitEvent::Unassigned { waited_us: micros(time) },

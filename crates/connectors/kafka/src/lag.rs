@@ -28,6 +28,11 @@ use crate::client::{Logged, TIMEOUT, said};
 use crate::native::log_ends::{PartitionEnds, log_ends};
 use crate::reports::CurrentConsumer;
 
+mod empty;
+
+/// How long a partition must stay empty. One look could fall between a producer's first records for two
+/// partitions.
+const EMPTY_AFTER: Duration = Duration::from_secs(2);
 /// How often the brokers are asked.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The same while somebody may wait for the reader to catch up for the first time.
@@ -112,6 +117,7 @@ async fn watch(
     clock: Arc<dyn Clock>,
     stall: Stall,
 ) {
+    let mut empty_since: BTreeMap<SplitIndex, Duration> = BTreeMap::new();
     let mut unreached = None;
     // The wish for a confirmation comes just after the reader has opened.
     let mut is_first = true;
@@ -134,9 +140,17 @@ async fn watch(
             let ask_for_log_ends =
                 |wanted| log_ends(consumer.client(), &wanted, TIMEOUT).map_err(KafkaError::AdminOp);
             let written = is_caught_up_wanted.then(|| ends(&known, ask_for_log_ends));
-            Some((readable, written))
+            let are_empty = empty::empty_partitions(&consumer, &known, &readable);
+            Some((readable, written, are_empty))
         });
-        let Ok(Some((ends, written))) = asked.await else { return };
+        let Ok(Some((ends, written, are_empty))) = asked.await else { return };
+        empty_since.retain(|split, _| are_empty.contains(split));
+        for split in are_empty {
+            let now = clock.monotonic();
+            if now >= *empty_since.entry(split).or_insert(now) + EMPTY_AFTER {
+                stall.confirm_empty(split);
+            }
+        }
         let asked = written.map(|ends| AskedEnds { asked_unix_us, ends });
         if let Some(unix_us) = asked.and_then(|asked| reached(&partitions.lock(), asked, &mut unreached)) {
             stall.set_caught_up(unix_us);

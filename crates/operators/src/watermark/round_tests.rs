@@ -57,6 +57,15 @@ fn lowest_ceiling_holds_the_watermark_and_never_lets_the_subtask_idle() {
 }
 
 #[test]
+fn empty_split_holds_nothing_back_until_its_first_rows_except_in_a_round() {
+    let reads = "split add 0\nsplit add 1\nrows#0 20\nsplit empty 1";
+    assert_eq!(said(&mut subtask(at(50)), reads), "");
+    let mut ordinary = subtask(None);
+    assert_eq!(said(&mut ordinary, reads), "wm 14.999999");
+    assert_eq!(said(&mut ordinary, "rows#1 21\nsplit empty 1\nrows#0 22"), "wm 15.999999");
+}
+
+#[test]
 fn times_of_splits_outlast_rounds_without_rows() {
     let mut first = subtask(at(10));
     let reads = "split add 0\nsplit add 1\nrows#0 90\nrows#1 40\nsplit bound 0\nsplit bound 1\nsplit none 0";

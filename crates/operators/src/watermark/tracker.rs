@@ -254,6 +254,17 @@ impl WatermarkTracker {
         self.update_idleness()
     }
 
+    /// The outside system has no records in a split. One that has a time got its rows since then, or is only
+    /// silent.
+    pub fn on_empty(&mut self, index: SplitIndex) -> Idleness {
+        let is_it = |split: &&mut Split| split.index == Some(index) && split.watermark == EventTime::MIN;
+        let Some(split) = self.splits.iter_mut().find(is_it).filter(|_| self.ceiling.is_none()) else {
+            return Idleness::Unchanged;
+        };
+        split.is_idle = true;
+        self.update_idleness()
+    }
+
     /// The subtask has had no split to read for `waited_us`. One that may never get any must not hold back
     /// others. Between two files it is like a silent split: if it were idle, the next would be late. But
     /// without a timeout only a sole subtask waits: the next file may go to another, and time would stand.

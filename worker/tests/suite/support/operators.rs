@@ -88,7 +88,10 @@ impl SplitTracker for AlignedSplits {
         match event {
             SplitEvent::Added(split) | SplitEvent::Queued(split) => drop(self.rows.insert(split, 0)),
             SplitEvent::Finished(split) => drop(self.rows.remove(&split)),
-            SplitEvent::Waited { .. } | SplitEvent::Backlogged(_) | SplitEvent::Unassigned { .. } => {}
+            SplitEvent::Waited { .. }
+            | SplitEvent::Backlogged(_)
+            | SplitEvent::Empty(_)
+            | SplitEvent::Unassigned { .. } => {}
         }
         self.align();
         out.split(event);

@@ -14,8 +14,8 @@ use super::{ask, forget, text};
 /// Offsets by topic and partition.
 pub type PartitionEnds = BTreeMap<(String, i32), i64>;
 
-/// The ends of the `wanted` partitions, which are listed with `Offset::End`. Those of which the brokers do
-/// not tell are left out.
+/// The ends of the `wanted` partitions, which are listed with `Offset::End`, or their beginnings with
+/// `Offset::Beginning`. Those of which the brokers do not tell are left out.
 ///
 /// **Errors**: the brokers do not answer in time.
 pub fn log_ends(
