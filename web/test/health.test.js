@@ -87,7 +87,7 @@ describe("health", { concurrency: true }, () => {
       await cluster.until(id, (job) => job.source_records > source_records + 100);
     };
     const restore = async (path) => {
-      const id = cluster.weir("run", "-d", "-s", path, file).match(/[0-9a-f]{32}/)[0];
+      const id = cluster.weir("run", "-d", "--allow-duplicates", "-s", path, file).match(/[0-9a-f]{32}/)[0];
       return [id, (await cluster.json("GET", `/api/jobs/${id}`)).risks.map((risk) => risk.reason).join()];
     };
     const first = await cluster.run(text);

@@ -27,6 +27,7 @@ use weir_checkpoint::{CheckpointError, CheckpointStore, Manifest, layout, read_m
 use weir_connector_api::{Split, job_files};
 use weir_core::error::report;
 use weir_core::{OperatorUid, Problem};
+use weir_graph::config::ALLOW_DUPLICATES;
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_graph::state_change::StateBounds;
 use weir_graph::{JobOptions, JobPlan, SubmittedJob};
@@ -159,6 +160,7 @@ pub(crate) async fn examine(
 ) -> Result<(PreparedJob, Option<(Origin, RestorePoint)>, Judgement), Vec<Problem>> {
     let mut graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
     let keeps_steps = take_keep_steps(&mut graph);
+    let allows_duplicates = stored_steps::take_switch(&mut graph, ALLOW_DUPLICATES);
     let graph = value_forms::submitted(graph, context.registry.connectors());
     let graph = with_functions(with_defaults(graph, context), context).await?;
     let graph = declarations::with_declarations(graph, context).await?;
@@ -167,8 +169,7 @@ pub(crate) async fn examine(
         job = plan(graph, context).await?;
     }
     check_surroundings(&job, context)?;
-    // A revision has the models that it was applied with.
-    let keeps_functions = matches!(wish, Some(RestoreRequest::Path { .. }));
+    let is_from_path = matches!(wish, Some(RestoreRequest::Path { .. }));
     let mut occasion = Occasion::Ordered;
     let mut found = match wish {
         Some(RestoreRequest::Path { path, unclaimed }) => {
@@ -198,7 +199,8 @@ pub(crate) async fn examine(
     let (mut job, clock_risks) = Box::pin(running_time::settled(job, manifest, context)).await?;
     let mut judgement = Judgement::default();
     if let Some((_, point)) = &found {
-        let (graph, mut risks) = match keeps_functions {
+        // A revision has the models that it was applied with.
+        let (graph, mut risks) = match is_from_path {
             true => functions::restored(&job, &point.manifest, &context.registry),
             false => (job.graph.clone(), Vec::new()),
         };
@@ -209,6 +211,9 @@ pub(crate) async fn examine(
         }
         judgement = judge(&job, point, context).await;
         judgement.risks.extend(risks);
+        if is_from_path && !allows_duplicates {
+            judgement.problems.extend(repeats::published_later(&job, &point.manifest, context));
+        }
     }
     padded::remember(&mut job.graph, &judgement.padded, manifest);
     if let Some(found) = &mut found {

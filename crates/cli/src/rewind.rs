@@ -1,11 +1,13 @@
-//! The flag `--rewind-watermark`. It sets a configuration key of the job.
+//! The flags of a restore that goes back: `--rewind-watermark` and `--allow-duplicates`. Each sets
+//! a configuration key of the job.
 
 use clap::{Arg, ArgAction, ArgMatches};
-use weir_graph::config::REWIND_WATERMARK;
+use weir_graph::config::{ALLOW_DUPLICATES, REWIND_WATERMARK};
 
 use crate::arguments::{Command, LocalCommand};
 
 const NAME: &str = "rewind-watermark";
+const DUPLICATES: &str = "allow-duplicates";
 
 pub(crate) fn flag() -> Arg {
     Arg::new(NAME).long(NAME).action(ArgAction::SetTrue).help(
@@ -14,7 +16,14 @@ pub(crate) fn flag() -> Arg {
     )
 }
 
-/// Adds the key to the definitions of a command that has the flag.
+pub(crate) fn duplicates_flag() -> Arg {
+    Arg::new(DUPLICATES)
+        .long(DUPLICATES)
+        .action(ArgAction::SetTrue)
+        .help("Start although the sinks have published rows after the savepoint, and will get them again")
+}
+
+/// Adds the keys to the definitions of a command that has the flags.
 pub(crate) fn define(command: &mut Command, matches: &ArgMatches) {
     let definitions = match command {
         Command::Run(options) => &mut options.job.definitions,
@@ -25,13 +34,20 @@ pub(crate) fn define(command: &mut Command, matches: &ArgMatches) {
         },
         _ => return,
     };
-    if is_given(matches) {
-        definitions.push((REWIND_WATERMARK.to_owned(), "true".to_owned()));
+    for (flag, key) in [(NAME, REWIND_WATERMARK), (DUPLICATES, ALLOW_DUPLICATES)] {
+        if has_flag(matches, flag) {
+            definitions.push((key.to_owned(), "true".to_owned()));
+        }
     }
 }
 
-/// Whether the command or one of its subcommands has the flag.
+/// Whether `--rewind-watermark` is given.
 pub(crate) fn is_given(matches: &ArgMatches) -> bool {
+    has_flag(matches, NAME)
+}
+
+/// Whether the command or one of its subcommands has a flag.
+fn has_flag(matches: &ArgMatches, flag: &str) -> bool {
     let mut commands = std::iter::successors(Some(matches), |outer| outer.subcommand().map(|(_, own)| own));
-    commands.any(|command| matches!(command.try_get_one(NAME), Ok(Some(true))))
+    commands.any(|command| matches!(command.try_get_one(flag), Ok(Some(true))))
 }

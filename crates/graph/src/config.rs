@@ -13,6 +13,7 @@ use crate::limits::PARALLELISM_MAX;
 pub mod autoscaler;
 mod budget;
 mod checkpointing;
+mod duplicates;
 mod keep_steps;
 mod letters;
 mod restart;
@@ -22,6 +23,7 @@ mod ttl;
 
 pub use budget::{BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget, FORMER_BUDGET_KEYS};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
+pub use duplicates::ALLOW_DUPLICATES;
 pub use keep_steps::KEEP_STEPS;
 pub use letters::{KEPT_BYTES_MAX, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
@@ -50,6 +52,7 @@ const KEY_COUNT: usize = GENERAL.len()
     + checkpointing::KEYS.len()
     + rewind::KEYS.len()
     + keep_steps::KEYS.len()
+    + duplicates::KEYS.len()
     + restart::KEYS.len()
     + budget::KEYS.len()
     + letters::KEYS.len()
@@ -65,6 +68,7 @@ const fn concat_keys() -> [Key; KEY_COUNT] {
         checkpointing::KEYS,
         rewind::KEYS,
         keep_steps::KEYS,
+        duplicates::KEYS,
         restart::KEYS,
         budget::KEYS,
         letters::KEYS,
@@ -244,6 +248,7 @@ impl JobOptions {
         TtlOptions::read(&settings);
         rewind::check(&settings);
         keep_steps::check(&settings);
+        duplicates::check(&settings);
         let (unknown, wrong): (Vec<_>, Vec<_>) =
             settings.finish().into_iter().partition(Problem::is_unknown_field);
         problems.extend(wrong);

@@ -6,7 +6,7 @@ use weir_connector_spec::{Connector, Connectors, Setting};
 use weir_core::{FeatureLevel, Value};
 
 use crate::SubmittedJob;
-use crate::config::KEEP_STEPS;
+use crate::config::{ALLOW_DUPLICATES, KEEP_STEPS};
 use crate::pattern::words;
 
 /// Something in a job that no [`Setting`] declares as new.
@@ -41,8 +41,9 @@ pub type FeatureLevels = [(Feature<'static>, FeatureLevel)];
 
 /// The features that the release before lacks.
 pub const NEW_FEATURES: &FeatureLevels = &[
-    // The leader removes this key before it stores the job, so no other process has to know it.
+    // The leader removes these keys before it stores the job, so no other process has to know them.
     (Feature::ConfigKey(KEEP_STEPS), FeatureLevel::V0_3),
+    (Feature::ConfigKey(ALLOW_DUPLICATES), FeatureLevel::V0_3),
     (Feature::Call("sql_exact_decimal"), FeatureLevel::V0_4),
 ];
 

@@ -109,6 +109,7 @@ fn every_configuration_key_is_spelled() {
             .any(|part| name.contains(part))
             && name != weir_graph::config::REWIND_WATERMARK
             && name != weir_graph::config::KEEP_STEPS
+            && name != weir_graph::config::ALLOW_DUPLICATES
             && !of_coordinator.contains(&name)
     };
     let names = weir_graph::config::KEYS.iter().map(|key| key.name);

@@ -243,8 +243,13 @@ impl User {
     pub async fn submit(&self, savepoint: &str) -> Checked<String> {
         let restarts = if self.gives_up { "none" } else { "fixed-delay" };
         let parallelism = self.scenario.parallelism(2);
+        let mut job = job_to_proto(&self.scenario.job.document(&self.directory, parallelism, restarts));
+        if !savepoint.is_empty() {
+            // The job of the savepoint may have run to its end.
+            job.config.insert(weir_graph::config::ALLOW_DUPLICATES.to_owned(), "true".to_owned());
+        }
         let submission = v1::SubmitJobRequest {
-            job: Some(job_to_proto(&self.scenario.job.document(&self.directory, parallelism, restarts))),
+            job: Some(job),
             restore_path: savepoint.to_owned(),
             ..v1::SubmitJobRequest::default()
         };

@@ -296,7 +296,8 @@ fn h1_job_from_an_older_savepoint_publishes_everything_after_it_once() {
         produce(&producer, round);
     }
     all_are_seen(&cluster, &old, &broker, of_rounds(0..5), "the old job");
-    let new = submit_with(&cluster, &broker, &path("checkpoints"), &[], &["-s", savepoint.expect("a path")]);
+    let behind = ["-s", savepoint.expect("a path"), "--allow-duplicates"];
+    let new = submit_with(&cluster, &broker, &path("checkpoints"), &[], &behind);
     cluster.wait_for_checkpoint(&new);
     kill(&mut cluster, &broker, 0);
     produce(&producer, 5);

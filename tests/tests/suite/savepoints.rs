@@ -105,6 +105,37 @@ fn savepoint_outlives_a_restart_from_an_older_checkpoint() {
     }
 }
 
+#[test]
+fn start_behind_published_output_needs_consent() {
+    let (cluster, job) = (Cluster::start(1, 2), numbers());
+    let place = job.at("out");
+    let id = job.submit(&cluster, &place, (SLOWLY, &[]));
+    cluster.wait_for_records(&id, 1);
+    let savepoint = path_of(&succeed(cluster.client(&["savepoint", &id, &job.at("sp")])));
+    let published = || {
+        succeed(cluster.client(&["checkpoint", &id]));
+        rows(Path::new(&place)).len()
+    };
+    let first = published();
+    weir_tests::eventually("later rows are published", || published() > first);
+    succeed(cluster.client(&["cancel", &id]));
+    cluster.wait_for(&id, "CANCELED");
+    let check = |output: &str| {
+        let command = cluster.client(&["run", "--check", &job.file, "-s", &savepoint]);
+        defining(command, &[("input", job.input.as_str()), ("output", output)])
+    };
+    let start = cluster.client(&["run", "-d", &job.file, "-s", &savepoint]);
+    let refusal = fail(defining(start, &[("input", job.input.as_str()), ("output", place.as_str())]));
+    assert!(refusal.contains("--allow-duplicates"), "{refusal}");
+    succeed(check(&job.at("elsewhere")));
+
+    let next = job.submit(&cluster, &place, ("0", &["-s", &savepoint, "--allow-duplicates"]));
+    cluster.wait_for(&next, "FINISHED");
+    let mut all = rows(Path::new(&place));
+    all.dedup();
+    assert_eq!(all, (0..ROWS).collect::<Vec<_>>());
+}
+
 /// The job restarted for ever, because it looked for the parts of the file at the new path.
 #[test]
 fn savepoint_goes_on_in_another_file() {

@@ -65,7 +65,7 @@ fn check_changed(query: &str, job: &str, then: &str, parallelism: &str) {
             break path;
         }
     };
-    let id = cluster.submit(&[then, "-p", parallelism, "-s", &path], &definitions);
+    let id = cluster.submit(&[then, "-p", parallelism, "-s", &path, "--allow-duplicates"], &definitions);
     let info = cluster.wait_for(&id, "State      FINISHED");
     let operators = info.lines().filter(|line| line.contains(" window "));
     let tasks: Vec<Option<&str>> = operators.map(|line| line.split_whitespace().nth(3)).collect();

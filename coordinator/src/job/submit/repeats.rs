@@ -1,11 +1,15 @@
-//! Warns of a start from a savepoint or checkpoint that lies behind published output, for every kind of sink.
+//! Finds a start from a savepoint or checkpoint that lies behind published output, for every kind of sink. It
+//! is refused where the same place is known to get rows again, and otherwise a risk.
 //!
 //! A manifest has the number of rows that each sink had taken, and these counters go on over restores. So
 //! the job that wrote the manifest, and each job that descends from it, shows whether it has come further.
 
+use prost::Message;
 use weir_checkpoint::{CheckpointKind, Manifest};
-use weir_core::{JobId, Problem};
-use weir_proto::v1::{CheckpointStatus, JobDetails, JobEvent, JobState, OperatorMetrics};
+use weir_core::{JobId, Problem, Settings};
+use weir_graph::plan::PlannedRole;
+use weir_proto::convert::struct_to_map;
+use weir_proto::v1::{self, CheckpointStatus, JobDetails, JobEvent, JobState, OperatorMetrics};
 
 use super::{PreparedJob, whole_job};
 use crate::job::counters::{RECORDS_IN, total};
@@ -24,6 +28,40 @@ pub(crate) fn note_origin(submitted: &mut JobEvent, origin: &Origin, manifest: &
         ", which goes on from checkpoint {} of job {} in {}",
         manifest.checkpoint.0, manifest.job, origin.store
     );
+}
+
+/// A problem for each exactly-once sink of `job` into whose place the job of the manifest has published
+/// since. Where the descendants of that job write is not known.
+pub(super) fn published_later(
+    job: &PreparedJob,
+    manifest: &Manifest,
+    context: &CoordinatorContext,
+) -> Vec<Problem> {
+    let earlier = context.table.details(manifest.job).filter(|of| has_checkpoint_after(of, manifest));
+    // Judging the state reports a graph that cannot be read.
+    let (Some(earlier), Ok(graph)) = (earlier, v1::JobGraph::decode(manifest.graph.clone())) else {
+        return Vec::new();
+    };
+    let data_sets = |graph: &v1::JobGraph, uid: &str| {
+        let sink = graph.operators.iter().find(|operator| operator.uid == uid)?;
+        let settings = struct_to_map(sink.settings.clone()).ok()?;
+        Some(context.registry.sink(&sink.kind)?.places(&Settings::new("", &settings))?.data_sets)
+    };
+    let counters = || earlier.vertices.iter().flat_map(|of| &of.metrics).flat_map(|of| &of.operators);
+    let is_repeated = |uid: &str| {
+        let before = data_sets(&graph, uid).unwrap_or_default();
+        counters().any(|of| of.operator == uid && of.records_in > saved_rows(manifest, uid))
+            && data_sets(&job.graph, uid).unwrap_or_default().iter().any(|place| before.contains(place))
+    };
+    let sinks = job.plan.operators_in(PlannedRole::Sink);
+    let sinks = sinks.filter(|sink| waits_for_checkpoints(sink, &context.registry));
+    let reason = "the job of this state has gone on and published there, so rows would repeat: start from \
+                  its newest checkpoint or savepoint, write to another place, or accept that with \
+                  --allow-duplicates";
+    let repeated = sinks.map(|sink| sink.uid.0.clone()).filter(|uid| is_repeated(uid));
+    repeated
+        .map(|operator| Problem { operator, field: String::new(), reason: reason.to_owned(), nearest: None })
+        .collect()
 }
 
 /// The risk that `job` repeats output. `key` is that of its request, which may have started it already.
@@ -121,18 +159,10 @@ fn lineage(origin: &Origin, manifest: &Manifest, context: &CoordinatorContext) -
 
 /// The sinks of a job that have published rows after the manifest. `waits` tells those that need a commit.
 fn sinks_ahead<'a>(job: &'a JobDetails, manifest: &Manifest, waits: impl Fn(&str) -> bool) -> Vec<&'a str> {
-    let mut checkpoints = job.checkpoints.iter().flat_map(|overview| &overview.latest);
     let has_committed = job.summary.as_ref().is_some_and(|of| of.state() == JobState::Finished)
-        || job.restored_checkpoint_id > manifest.checkpoint.0
-        || checkpoints.any(|of| {
-            of.checkpoint_id > manifest.checkpoint.0
-                && !of.is_savepoint
-                && of.status() == CheckpointStatus::Completed
-        });
+        || has_checkpoint_after(job, manifest);
     let is_ahead = |sink: &OperatorMetrics| {
-        let saved =
-            manifest.operators.iter().filter(|of| of.uid.0 == sink.operator).flat_map(|of| &of.subtasks);
-        let saved = total(saved.filter_map(|of| of.counters.get(RECORDS_IN).copied()));
+        let saved = saved_rows(manifest, &sink.operator);
         // A job that has ended between two attempts has no counters.
         let is_unknown = sink.records_in < saved || (job.source_records == 0 && job.restart_count > 0);
         match has_committed {
@@ -144,4 +174,21 @@ fn sinks_ahead<'a>(job: &'a JobDetails, manifest: &Manifest, waits: impl Fn(&str
         job.vertices.iter().flat_map(|of| of.metrics.iter().flat_map(|of| &of.operators).zip(&of.roles));
     let sinks = all.filter(|(of, role)| *role == "sink" && of.kind != weir_proto::LIVE_SINK && is_ahead(of));
     sinks.map(|(sink, _)| sink.operator.as_str()).collect()
+}
+
+/// Whether a job has completed a checkpoint after the manifest.
+fn has_checkpoint_after(job: &JobDetails, manifest: &Manifest) -> bool {
+    let mut checkpoints = job.checkpoints.iter().flat_map(|overview| &overview.latest);
+    job.restored_checkpoint_id > manifest.checkpoint.0
+        || checkpoints.any(|of| {
+            of.checkpoint_id > manifest.checkpoint.0
+                && !of.is_savepoint
+                && of.status() == CheckpointStatus::Completed
+        })
+}
+
+/// The rows that a sink had taken at the manifest.
+fn saved_rows(manifest: &Manifest, sink: &str) -> u64 {
+    let subtasks = manifest.operators.iter().filter(|of| of.uid.0 == sink).flat_map(|of| &of.subtasks);
+    total(subtasks.filter_map(|of| of.counters.get(RECORDS_IN).copied()))
 }

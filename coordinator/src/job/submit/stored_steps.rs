@@ -21,11 +21,17 @@ use crate::sealing::replace_restored;
 const LOOKUP: &str = "lookup";
 
 /// Removes [`KEEP_STEPS`] from a graph, and returns whether it was `true`. A stored job has the steps in
-/// the place of the key. A wrong value stays, so that planning reports it.
+/// the place of the key.
 pub(crate) fn take_keep_steps(graph: &mut v1::JobGraph) -> bool {
-    let value = graph.config.get(KEEP_STEPS).and_then(|text| text.to_ascii_lowercase().parse::<bool>().ok());
+    take_switch(graph, KEEP_STEPS)
+}
+
+/// Removes a key that only the submission reads, and returns whether it was `true`. A wrong value stays, so
+/// that planning reports it.
+pub(super) fn take_switch(graph: &mut v1::JobGraph, key: &str) -> bool {
+    let value = graph.config.get(key).and_then(|text| text.to_ascii_lowercase().parse::<bool>().ok());
     if value.is_some() {
-        graph.config.remove(KEEP_STEPS);
+        graph.config.remove(key);
     }
     value == Some(true)
 }

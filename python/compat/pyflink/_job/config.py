@@ -12,6 +12,7 @@ PARALLELISM = "parallelism.default"
 CHECKPOINT_INTERVAL = "execution.checkpointing.interval"
 RESTART_STRATEGY = "restart-strategy.type"
 HAS_SECRETS = "python.has-secrets"
+SAME_KEYS_AS = "python.same-keys-as"
 STATEMENT_UID = "python.statement-uid"
 RUNTIME_MODE = "execution.runtime-mode"
 # Those of a job that starts from a savepoint.
@@ -27,7 +28,8 @@ _OLDER_NAMES = {
 _OF_WEIR = re.compile(
     r"parallelism\.default|pipeline\.(max-parallelism|auto-watermark-interval)|slot\.request\.timeout"
     r"|execution\.(buffer-timeout\.interval|batch\.target-.*|exchange\..*|rescale\..*)"
-    r"|execution\.state-recovery\.(rewind-watermark|keep-steps)|jobmanager\.execution\.failover-strategy"
+    r"|execution\.state-recovery\.(rewind-watermark|keep-steps|allow-duplicates)"
+    r"|jobmanager\.execution\.failover-strategy"
     r"|execution\.checkpointing\.(interval|timeout|min-pause|tolerable-failed-checkpoints|dir|savepoint-dir"
     r"|num-retained|externalized-checkpoint-retention|aligned-checkpoint-timeout|local-backup\.enabled|cpu-share"
     r"|data-inline-threshold)|table\.exec\.state\.(derived-ttl|changelog-ttl|running-time)"
