@@ -19,6 +19,9 @@ pub const BROADCAST_INPUT: usize = 1;
 /// The column of an output that is its event time, if the first input has one.
 pub const TIME_COLUMN: &str = "_time";
 
+/// What the versions of a key selector follow in the `outline` of a function.
+const KEY_VERSIONS: &str = "; key versions: ";
+
 /// Settings of `python_process`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PythonProcess {
@@ -62,6 +65,14 @@ impl PythonProcess {
             settings.problem("side_outputs", format!("has {count} items; at most {SIDE_OUTPUTS_MAX}"));
         }
         PythonProcess { key, function, output: read_schema(settings), side_outputs }
+    }
+
+    /// The version of the program's key selector, and then those that its author has declared to give the
+    /// same keys. A program that 0.3 has planned has none.
+    pub(crate) fn key_versions(&self) -> Vec<&str> {
+        let outline = self.function.get("outline").and_then(Value::as_text).unwrap_or_default();
+        let versions = outline.rsplit_once(KEY_VERSIONS).map_or("", |(_, versions)| versions);
+        versions.split_whitespace().collect()
     }
 
     /// Finds a side output.

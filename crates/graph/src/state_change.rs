@@ -206,6 +206,7 @@ impl Changes<'_> {
             (Process(was), Process(is)) => self.process((was, is), first),
             (PythonProcess(was), PythonProcess(is)) if !was.key.is_empty() => {
                 self.keys("key", (&was.key, &is.key), first);
+                self.key_selector(&was.key_versions(), &is.key_versions());
             }
             (Quality(was), Quality(is)) => {
                 if let (Some((was, _)), Some((is, _))) = (was.unique(), is.unique()) {
@@ -226,6 +227,21 @@ impl Changes<'_> {
             (Changelog(was), Changelog(is)) => self.rows_by_key((&was.key, &is.key), first),
             (NewestRows(was), NewestRows(is)) => self.rows_by_key((&was.key, &is.key), first),
             _ => {}
+        }
+    }
+
+    /// No plan shows what a function in Python returns, so other code counts as another key.
+    fn key_selector(&mut self, was: &[&str], is: &[&str]) {
+        if let (Some(old), Some(new)) = (was.first(), is.first())
+            // The declaration of the later program also holds for the way back.
+            && !is.contains(old)
+            && !was.contains(new)
+        {
+            let reason = format!(
+                "its key function has changed, so rows could meet the state of other keys (if the keys are \
+                 the same, set 'python.same-keys-as' to '{old}' in the program's configuration); {NEW_UID}"
+            );
+            self.add("key", reason);
         }
     }
 

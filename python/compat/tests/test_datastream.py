@@ -73,6 +73,27 @@ class JobFileTest(WithDirectory):
         env.execute("job")
         return json.loads(self.path.read_text())
 
+    def test_version_of_a_key_follows_its_selector(self):
+        def versions(selector, stated=""):
+            def build(env):
+                env.configure(Configuration().set_string("python.same-keys-as", stated))
+                kafka_stream(env).key_by(selector).process(Count()).print()
+
+            (keyed,) = (each for each in self.written(build)["operators"] if "key" in each)
+            return keyed["function"]["outline"].split("; key versions: ")[1].split()
+
+        def by_card(payment):
+            return payment["card"]
+
+        def by(field):
+            return lambda payment: payment[field]
+
+        (card,) = versions(lambda row: row["card"])
+        self.assertEqual(versions(by_card), [card])
+        self.assertNotEqual(versions(lambda row: row["merchant"]), [card])
+        self.assertNotEqual(versions(by("card")), versions(by("merchant")))
+        self.assertEqual(versions(by("card"), stated=card)[1:], [card])
+
     def test_functions_and_the_next_key_selector_share_a_stage(self):
         job = self.written(lambda env: kafka_stream(env).map(len).filter(bool).key_by(str).sum(0).map(str).print())
         kinds = [operator["kind"] for operator in job["operators"]]

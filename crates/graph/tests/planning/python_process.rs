@@ -47,3 +47,23 @@ fn broadcast_has_one_sender_and_holds_the_watermark_only_with_event_time() {
         assert_eq!(planned.is_timeless(edge), is_timeless, "from '{broadcast}'");
     }
 }
+
+#[test]
+fn other_key_function_is_refused_unless_it_is_declared_the_same() {
+    let with_outline = |outline: &str| {
+        let mut keyed = stage("keyed", &["first"], &["_key"]);
+        let function =
+            [("kind", "python".into()), ("factory", "mine.create".into()), ("outline", outline.into())];
+        keyed.settings.insert("function".to_owned(), Value::from(function));
+        let (first, sink) =
+            (stage("first", &[&watermark().uid], &[]), operator("out", "out", &["keyed"], &[]));
+        plan(&job(1, vec![source(), watermark(), first, keyed, sink]), &FakeCatalog).expect("it is right")
+    };
+    let fits = |old: &str, new: &str| {
+        weir_graph::state_change::state_changes(&with_outline(old), &with_outline(new), &FakeCatalog)
+            .is_empty()
+    };
+    let (first, second, declared) = ("f; key versions: v1", "f; key versions: v2", "f; key versions: v2 v1");
+    assert!(!fits(first, second));
+    assert!(fits(first, declared) && fits(declared, first) && fits(declared, second) && fits("f", second));
+}

@@ -230,10 +230,15 @@ class _Lowering:
             job_parameters=graph.job_parameters,
             name=first.name or first.kind,
         )
+        outline = f"{labels} on {input_types}"
+        if uids.is_keyed(first):
+            # Workers of 0.3 refuse a setting that they do not know, so the versions end the outline.
+            stated = str(self._jobs[first].config.get(keys.SAME_KEYS_AS, "")).replace(",", " ").split()
+            outline += f"; key versions: {' '.join([uids.key_version(first), *stated])}"
         function = {
             "kind": "python",
             "factory": FACTORY,
-            "outline": f"{labels} on {input_types}",
+            "outline": outline,
             "payload": self._payloads.add(pickled, labels) if self._payloads else "",
             "python_version": f"{sys.version_info.major}.{sys.version_info.minor}",
             "executable": sys.executable if self._is_local else graph.python_executable or "python3",

@@ -19,7 +19,8 @@ from contextlib import suppress
 from enum import Enum
 from functools import partial
 from itertools import groupby
-from types import CodeType, FunctionType, MethodType
+from operator import attrgetter, itemgetter
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 
 from pyflink._job.graph import Call, Node, Operator, Statement, Stream
@@ -268,6 +269,42 @@ def _described(value: Any, depth: int = 0) -> str:
             parts += [value.__code__, *map(value.__globals__.get, value.__code__.co_names)]
         return ",".join(map(inner, parts))
     return _name(value) + inner(getattr(value, "__dict__", None))
+
+
+def key_version(node: Call) -> str:
+    """Changes with the key selectors of a keyed step. The letter keeps it from being read as a number."""
+    selectors = [step.step["function"] for step in _way_to(node) if isinstance(step, Call) and step.kind == "key"]
+    return "v" + digest(str(sorted({_behaviour(selector) for selector in selectors})))
+
+
+def _behaviour(value: Any, depth: int = 0) -> str:
+    """The code of a function and the values that it reads, without names that only its author sees."""
+    if isinstance(value, str | bytes | int | float | Enum | itemgetter | attrgetter | None):
+        return repr(value)
+    if isinstance(value, type | ModuleType) or depth > _DEPTH_MAX:
+        return _name(value)
+    inner = partial(_behaviour, depth=depth + 1)
+    if isinstance(value, Mapping):
+        return str(sorted((inner(key), inner(item)) for key, item in value.items()))
+    if isinstance(value, set | frozenset):
+        return str(sorted(map(inner, value)))
+    if isinstance(value, list | tuple):
+        return f"[{','.join(map(inner, value))}]"
+    if isinstance(value, CodeType):
+        return f"{value.co_code!r}{value.co_names}{[inner(constant) for constant in value.co_consts]}"
+    parts: list[Any] = []
+    if isinstance(value, FunctionType):
+        parts = [value.__code__, value.__defaults__, *map(value.__globals__.get, value.__code__.co_names)]
+        with suppress(ValueError):
+            parts += [cell.cell_contents for cell in value.__closure__ or ()]
+    elif isinstance(value, partial):
+        parts = [value.func, value.args, value.keywords]
+    elif isinstance(value, MethodType):
+        parts = [value.__func__, value.__self__]
+    elif depth == 0:
+        # Other objects, such as loggers, differ from one run of the program to the next.
+        parts = [getattr(type(value), "get_key", type(value).__call__), getattr(value, "__dict__", None)]
+    return ("" if isinstance(value, FunctionType) else _name(value)) + ",".join(map(inner, parts))
 
 
 # What tells steps apart, beginning with what is least likely to be edited.
