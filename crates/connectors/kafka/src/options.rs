@@ -104,11 +104,7 @@ const WRITING: &[Setting] = &[
         "What the transactional ids and the groups of an exactly-once sink begin with.",
     )
     .sql("sink.transactional-id-prefix"),
-    setting(
-        crate::migrate::IGNORE_PREFIX,
-        Boolean,
-        "In jobs that Weir 0.3 has stored: the sink goes without that prefix.",
-    ),
+    setting(crate::migrate::IGNORE_PREFIX, Ignored, ""),
     setting(ids::EARLIER_PREFIX, Text, "Set at a restore: the prefix of the job in the checkpoint."),
     setting(
         "max_record_bytes",
