@@ -30,8 +30,8 @@ pub const CONVERT: &[Setting] = &[
     setting(
         "convert",
         Choice(&["none", "text", "flink", "flink_or_null"]),
-        "Sources: `flink_or_null` reads a value that does not fit as null. SQL sets `flink` for its rules of CSV \
-     and dates. `none` and `text` have no effect.",
+        "Sources: `flink_or_null` reads a value that does not fit as null. SQL sets `flink` for its rules \
+         of CSV and dates. `none` and `text` have no effect.",
     )
     .or("none"),
     COLUMN_ZONES,
