@@ -562,7 +562,7 @@ impl TaskParts {
         };
         runner.chain.set_job(&self.plan.name, self.job);
         runner.chain.set_tap(self.environment.taps.open(self.job, Arc::clone(&self.plan), self.key));
-        runner.chain.treat_bad(&self.plan.options.letters, self.checkpointing.and_then(|of| of.letters()));
+        runner.chain.keep_letters_in(self.checkpointing.and_then(|of| of.letters()));
         let (registry, early) = (&self.environment.registry, &self.early_sources);
         runner.chain.refuse_lost_records(&self.plan, self.key.vertex, registry);
         let unordered = detached_watermark::sources_of(&self.plan, self.key.vertex, registry, early);

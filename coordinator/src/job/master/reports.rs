@@ -173,7 +173,6 @@ impl Master {
             }
             if self.lifecycle.task_state(task) == Some(TaskState::Running) {
                 self.pace.counted(task, &metrics);
-                self.rejections.reported(task, self.now());
                 self.stop_at_limit(&metrics);
                 self.answer_quiet_watermarks(task, &metrics);
                 self.answer_held_source(task, &metrics);
