@@ -173,6 +173,9 @@ impl Master {
             }
             if self.lifecycle.task_state(task) == Some(TaskState::Running) {
                 self.pace.counted(task, &metrics);
+                let sinks = metrics.operators.iter().filter(|of| self.job.hastens_checkpoints(&of.operator));
+                let rows = sinks.map(|sink| sink.records_in).fold(0, u64::wrapping_add);
+                self.checkpointing.count_output(task, rows);
                 self.stop_at_limit(&metrics);
                 self.answer_quiet_watermarks(task, &metrics);
                 self.answer_held_source(task, &metrics);
