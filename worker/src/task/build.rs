@@ -23,6 +23,7 @@ use weir_connector_api::{
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, EdgeId, EventTime, FencingToken, JobId, KeyGroupRange, OperatorUid};
 use weir_graph::descriptor::ADVANCE_WHEN_IDLE;
+use weir_graph::late_rows::with_watermark_held;
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, Phase, PlannedOperator, Vertex};
 use weir_operator_api::{Operator, OperatorContext};
@@ -344,6 +345,8 @@ impl TaskParts {
         match planned.role {
             PlannedRole::Operator => {
                 let ahead = restored.get(&planned.uid).map_or(&[][..], |operator| &operator.ahead);
+                let is_finite = |of: &PlannedOperator| registry.is_source_finite(&of.kind, &of.settings);
+                let planned = &with_watermark_held(&self.plan, planned, is_finite);
                 let planned = &self.plan.with_sender_key(planned);
                 ranges::create(self.environment.create, planned, self.operator_context(planned), ahead)
                     .map(OpenedOperator::Operator)

@@ -18,7 +18,7 @@ fn windowed(is_per_row: bool) -> JobPlan {
         window("win", "wm", "a"),
         operator("sink", "out", &["win"], &[]),
     ];
-    plan(&job(2, operators), &FakeCatalog).unwrap()
+    plan(&job(2, operators), &FakeCatalog).expect("the job is right")
 }
 
 #[test]
