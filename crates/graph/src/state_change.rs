@@ -213,9 +213,7 @@ impl Changes<'_> {
                     self.keys("rules.unique.key", (was, is), first);
                 }
             }
-            (QualityResults(was), QualityResults(is)) => {
-                self.same_window(was.window, is.window);
-            }
+            (QualityResults(was), QualityResults(is)) => self.same_window(was.window, is.window),
             (AppendOnly(was), AppendOnly(is)) => {
                 let spell = |results: &Results| format!("{results:?}").to_lowercase();
                 self.same("results", &was.results, &is.results, spell);
