@@ -347,7 +347,7 @@ impl TaskParts {
                 let ahead = restored.get(&planned.uid).map_or(&[][..], |operator| &operator.ahead);
                 let is_finite = |of: &PlannedOperator| registry.is_source_finite(&of.kind, &of.settings);
                 let planned = &with_watermark_held(&self.plan, planned, is_finite);
-                let planned = &self.plan.with_sender_key(planned);
+                let planned = &self.plan.with_clock_settings(planned);
                 ranges::create(self.environment.create, planned, self.operator_context(planned), ahead)
                     .map(OpenedOperator::Operator)
                     .map_err(|error| TaskError::of_operator(&planned.uid, &error).into())

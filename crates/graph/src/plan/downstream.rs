@@ -52,7 +52,7 @@ impl JobPlan {
 
     /// The operator as a worker creates it: a watermark gets its sender key, and an `over` its default lead.
     /// These are kept out of the plan, which workers of the release before must still be able to read.
-    pub fn with_sender_key<'p>(&self, planned: &'p PlannedOperator) -> Cow<'p, PlannedOperator> {
+    pub fn with_clock_settings<'p>(&self, planned: &'p PlannedOperator) -> Cow<'p, PlannedOperator> {
         let setting = match planned.read_kind() {
             Some(OperatorKind::Watermark(_)) => {
                 let key = self.sender_key_of(planned).into_iter().map(Value::Text).collect();

@@ -87,7 +87,7 @@ impl<'p> Stepper<'p> {
                     // Its rows are told apart by its node.
                     PlannedRole::Sink => NodeBody::Sink(0),
                     PlannedRole::Operator => {
-                        let keyed = plan.with_sender_key(planned);
+                        let keyed = plan.with_clock_settings(planned);
                         let operator = weir_operators::create(&keyed, context(planned, counters));
                         NodeBody::Operator(Some(operator.with_context(|| format!("open '{}'", planned.uid))?))
                     }
