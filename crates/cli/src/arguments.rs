@@ -475,7 +475,8 @@ pub struct CoordinatorOptions {
     pub max_feature_level: Option<FeatureLevel>,
     /// File with a token of the role admin, of at least 32 characters: to begin with, or when all others are
     /// lost. Give the same to all coordinators.
-    #[arg(long, value_name = "FILE")]
+    // The systemd units name a file, and the options of their operator follow it.
+    #[arg(long, value_name = "FILE", overrides_with = "admin_token_file")]
     pub admin_token_file: Option<PathBuf>,
     /// With TLS: also take gRPC clients that show a token and no certificate.
     #[arg(long)]
