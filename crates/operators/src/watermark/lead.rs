@@ -3,7 +3,7 @@
 //! The *lead* of a row is its event time less its arrival time. A row is *early* if its lead exceeds a
 //! tolerance. In a simulation or in local time all rows have a lead. So a split has a *credit*, which
 //! punctual rows raise and early rows use up. Without credit, time has come as far as the earliest of the
-//! last rows.
+//! last rows. Once a split has been punctual, only a lead that keeps rising uses up its credit.
 //!
 //! **Invariant**: no single sender moves the time beyond its arrival. Successive rows of one sender count as
 //! one. Following a lead wrongly loses rows, while following it late only delays results.
@@ -22,6 +22,8 @@ const CREDIT_MAX: u32 = 2048;
 const CREDIT_RESUMED: u32 = 256;
 /// The credit of a punctual row. An early row costs 1, so more than four in five must be early.
 const CREDIT_PER_ROW: u32 = 4;
+/// So many early rows use up credit after each rise of the lead.
+const ROWS_PER_RISE: u32 = 64;
 /// No time zone is further ahead.
 const LEAP_MAX_US: i64 = 86_400_000_000;
 /// Arrival times that span so much are not those of one backfill, whose rows may be much older.
@@ -57,6 +59,25 @@ struct EarlyRun {
     reached_before_us: i64,
 }
 
+/// Tells a simulation that overtakes the wall clock from wrong clocks, whose lead stays as it is.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rise {
+    lead_us: i64,
+    rows_left: u32,
+}
+
+impl Rise {
+    /// Notes an early row. Returns whether the lead has risen lately.
+    fn goes_on(&mut self, lead_us: i64, tolerance_us: i64) -> bool {
+        if lead_us - self.lead_us > tolerance_us {
+            *self = Rise { lead_us, rows_left: ROWS_PER_RISE };
+        }
+        let has_risen = self.rows_left > 0;
+        self.rows_left = self.rows_left.saturating_sub(1);
+        has_risen
+    }
+}
+
 /// Whether the rows of a split have a lead in common, and how far they have come with it.
 #[derive(Clone, Debug)]
 pub struct CommonLead {
@@ -69,6 +90,8 @@ pub struct CommonLead {
     /// The last early rows. No two neighbours have the same sender.
     witnesses: VecDeque<RowTimes>,
     run: Option<EarlyRun>,
+    /// Present from when the split has its full credit until it has none.
+    rise: Option<Rise>,
 }
 
 impl CommonLead {
@@ -81,6 +104,7 @@ impl CommonLead {
             followed_us: i64::MIN,
             witnesses: VecDeque::new(),
             run: None,
+            rise: None,
         }
     }
 
@@ -101,6 +125,9 @@ impl CommonLead {
     pub fn pass_punctual(&mut self, row_count: usize, reached_us: i64) {
         let gained = row_count.min(CREDIT_MAX as usize) as u32 * CREDIT_PER_ROW;
         self.credit = (self.credit + gained).min(CREDIT_MAX);
+        if self.credit == CREDIT_MAX {
+            self.rise = Some(Rise::default());
+        }
         self.reached_us = self.reached_us.max(reached_us);
         self.run = None;
     }
@@ -129,7 +156,9 @@ impl CommonLead {
         if row.sender.is_some() && self.witnesses.back().is_some_and(|last| last.sender == row.sender) {
             self.witnesses.pop_back();
         } else {
-            self.credit = self.credit.saturating_sub(1);
+            if self.rise.as_mut().is_none_or(|rise| rise.goes_on(row.lead_us, self.tolerance_us)) {
+                self.credit = self.credit.saturating_sub(1);
+            }
             if self.witnesses.len() == WITNESS_COUNT {
                 self.witnesses.pop_front();
             }
@@ -138,6 +167,7 @@ impl CommonLead {
         if self.credit > 0 || self.witnesses.len() < WITNESS_COUNT {
             return None;
         }
+        self.rise = None;
         let reached_us = self.witnesses.iter().map(|witness| witness.reached_us).min()?;
         self.followed_us = self.followed_us.max(reached_us);
         Some(reached_us)

@@ -85,9 +85,9 @@ fn stream_in_local_time_is_followed_and_its_wrong_clock_is_not() {
 }
 
 #[test]
-fn stream_that_moves_to_local_time_is_followed_in_the_end() {
-    let mut lead = after_a_punctual_hour();
-    assert_eq!(judged(&mut lead, &fleet(&[HOUR; 20], 0..121)), (2 * HOUR, CREDIT_MAX as usize - 1));
+fn simulation_that_overtakes_the_wall_clock_is_followed_in_the_end() {
+    let rows = arrived_at(0, fleet(&[0; 20], 1..121));
+    assert_eq!(judged(&mut after_a_punctual_hour(), &rows), (HOUR, CREDIT_MAX as usize - 1));
 }
 
 #[test]
@@ -163,10 +163,11 @@ fn buffer_of_a_fast_clock_is_no_simulation_although_each_row_has_its_own_key() {
 }
 
 #[test]
-fn senders_that_move_to_local_time_together_are_followed() {
+fn two_clocks_in_local_time_that_report_alone_are_not_followed_in_a_split_that_was_punctual() {
     let mut lead = CommonLead::new(TOLERANCE);
     judged(&mut lead, &sent_by(&[1, 2], fleet(&[0; 2], -600..0)));
-    assert_eq!(judged(&mut lead, &sent_by(&[1, 2], fleet(&[HOUR; 2], 0..1202))).0, 11 * HOUR);
+    let night = sent_by(&[3, 4], fleet(&[HOUR; 2], 0..1202));
+    assert_eq!(judged(&mut lead, &night), (10 * HOUR, night.len()));
 }
 
 proptest! {
