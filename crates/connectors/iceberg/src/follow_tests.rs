@@ -92,10 +92,11 @@ async fn every_start_gives_its_rows_and_then_the_new_ones() {
     }
     let mut followers = vec![(empty, "1 2 3 4 5 6")];
     for (source, rows) in [
-        (streaming(&table), "3 4 5 6"),
+        (streaming(&table), "1 2 3 4 5 6"),
+        (from(&table, "latest_snapshot"), "3 4 5 6"),
         (streaming(&table).with("starting_strategy", TABLE_SCAN), "1 2 3 4 5 6"),
         (streaming(&table).with("start_snapshot_id", id), "3 4 5 6"),
-        (streaming(&table).with("branch", "branch"), "2"),
+        (streaming(&table).with("branch", "branch"), "1 2"),
         (from(&table, "latest_snapshot_exclusive"), "5 6"),
         (from(&table, "earliest_snapshot"), "1 2 3 4 5 6"),
         (from(&table, "snapshot_id").with("start_snapshot_id", id), "2 3 4 5 6"),
@@ -103,6 +104,9 @@ async fn every_start_gives_its_rows_and_then_the_new_ones() {
     ] {
         followers.push((Follower::start(&source).await, rows));
     }
+    // The start is part of the split, so a job keeps it under settings that would begin elsewhere.
+    let stored = from(&table, "latest_snapshot").splits(1).await.expect("lists");
+    followers.push((Follower::at(&streaming(&table), stored).await, "3 4 5 6"));
     job.commit("5").await;
     job.commit("6").await;
     for (mut follower, rows) in followers {
@@ -116,9 +120,6 @@ async fn every_start_gives_its_rows_and_then_the_new_ones() {
     assert_eq!(range.with("end_snapshot_id", made[2].snapshot_id()).rows(N).await, ["3", "4"]);
     let backwards = range.with("end_snapshot_id", made[0].snapshot_id());
     assert_fails(backwards.splits(1).await, "iceberg-table", "in the history");
-    assert!(
-        table.source().configured(&streaming(&table).settings).input_warnings().await[0].contains(TABLE_SCAN)
-    );
     let batch = [range.splits(1).await.unwrap().remove(0).description];
     let restored = table.source().configured(&streaming(&table).settings).check_restore(&batch);
     assert_fails(restored, "state-incompatible", "was not streaming");

@@ -34,7 +34,7 @@ impl Stage {
         let with = |id: Option<i64>| id.map_or(Stage::After(head), Stage::Within);
         let stage = match start {
             Start::WholeTable => return Ok(Stage::Whole),
-            Start::Latest { .. } => with(head),
+            Start::Latest => with(head),
             Start::Earliest => with(table.lineage_of(head).last().map(|of| of.snapshot_id())),
             Start::With(choice) => with(Pin::choose(table, choice)?.snapshot_id),
             // It may have expired, as long as its child has not.

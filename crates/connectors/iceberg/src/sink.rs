@@ -127,7 +127,7 @@ impl Sink for ConfiguredIcebergSink {
         let table = Catalog::connect(&settings.access).await?.load().await?;
         // The plan must know the key, to send each to one subtask.
         let asks = definition::is_on(table.as_ref().and_then(|table| table.property(UPSERTS_KEY)));
-        if asks && settings.upserts.is_none() {
+        if settings.upserts.is_none() && (asks || !settings.primary_key.is_empty()) {
             added.insert("upsert_enabled".to_owned(), Value::Bool(true));
         }
         let key = table.as_ref().map(definition::identifiers).unwrap_or_default();

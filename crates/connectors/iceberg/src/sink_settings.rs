@@ -26,7 +26,7 @@ pub struct SinkSettings {
     /// Those of a table that the sink creates.
     pub properties: BTreeMap<String, String>,
     pub types: TableTypes,
-    /// Whether a new row replaces that of its key; `None` leaves that to the table.
+    /// Whether a new row replaces that of its key; `None` leaves that to the submission.
     pub upserts: Option<bool>,
     pub ignores_rollbacks: bool,
     pub maintains: bool,
@@ -66,8 +66,8 @@ impl SinkSettings {
         self.access.is_directory && self.properties.contains_key(METADATA_PATH_KEY)
     }
 
-    /// The columns by which rows replace others; none for appends. As in Flink, a primary key alone does
-    /// nothing to an input without updates.
+    /// The columns by which rows replace others; none for appends. A submission turns upserts on for a
+    /// primary key. A stored plan without them does not send each key to one subtask, so it appends.
     pub fn key(&self, input: &Schema) -> &[String] {
         let appends = self.upserts != Some(true) && matches!(Changes::of(input), Changes::Append);
         if appends { &[] } else { &self.primary_key }

@@ -23,7 +23,7 @@ use crate::error::{SNAPSHOT_LOST, restore, save};
 use crate::migrate;
 use crate::route::{Increments, Route, Stage};
 use crate::scan::Pin;
-use crate::source_settings::{SourceSettings, Start, TABLE_SCAN};
+use crate::source_settings::SourceSettings;
 use crate::store::Store;
 
 const WHOLE_TABLE: &str = "It reads the present rows, since nothing follows the latest snapshot yet.";
@@ -165,17 +165,6 @@ impl Source for ConfiguredIcebergSource {
             position: None,
         };
         Ok((0..count).map(split).collect())
-    }
-
-    async fn input_warnings(self: Box<Self>) -> Vec<String> {
-        let is_default = self.settings.start == Some(Start::Latest { is_default: true });
-        Vec::from_iter(is_default.then(|| {
-            format!(
-                "a new job leaves out the rows that {} had before its latest snapshot: to read them, set \
-                 'starting-strategy' = '{TABLE_SCAN}'",
-                self.settings.access.name
-            )
-        }))
     }
 
     fn check_restore(&self, descriptions: &[Value]) -> Result<()> {

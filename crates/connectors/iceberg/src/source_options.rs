@@ -22,7 +22,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("branch", Text, "Reads or follows this branch.").in_sql(),
     setting("tag", Text, "Reads the snapshot with this tag.").in_sql(),
     setting("streaming", Boolean, "Follows the table, and reads what is appended.").or("false").in_sql(),
-    setting("starting_strategy", Choice(STRATEGIES), "Where that begins; by default at the latest snapshot.")
+    setting("starting_strategy", Choice(STRATEGIES), "Where that begins; by default with the whole table.")
         .in_sql(),
     setting("start_snapshot_id", ID, "Reads the appends after this snapshot; with a strategy also its own.")
         .in_sql(),

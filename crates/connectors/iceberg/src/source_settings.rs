@@ -33,7 +33,7 @@ pub enum Choice {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Start {
     WholeTable,
-    Latest { is_default: bool },
+    Latest,
     Earliest,
     With(Choice),
     After(Choice),
@@ -129,9 +129,9 @@ fn start(settings: &Settings<'_>, own: Declared<'_, '_>, head: &Choice, is_strea
     // As in Flink, a table with a strategy can still be read as a batch.
     let strategy = own.get::<&str>("starting_strategy").filter(|_| is_streaming);
     Some(match (strategy, given.map(|(_, start)| start)) {
-        (None, given) => return given.or(is_streaming.then_some(Start::Latest { is_default: true })),
+        (None, given) => return given.or(is_streaming.then_some(Start::WholeTable)),
         (Some(TABLE_SCAN), None) => Start::WholeTable,
-        (Some(LATEST), None) => Start::Latest { is_default: false },
+        (Some(LATEST), None) => Start::Latest,
         (Some(AFTER_LATEST), None) => Start::After(head.clone()),
         (Some(EARLIEST), None) => Start::Earliest,
         (Some(BY_ID), Some(Start::After(first))) => Start::With(first),

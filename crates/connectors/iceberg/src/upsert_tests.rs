@@ -463,3 +463,20 @@ async fn rebuild_reads_only_the_keys_of_a_table_with_other_columns() {
     assert_eq!(read("n BIGINT, k BIGINT").await, ["3,1"]);
     assert_eq!(read("k BIGINT, n BIGINT, new STRING").await, ["1,,"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn primary_key_means_upserts_unless_they_are_turned_off() {
+    for (upserts, rows) in [(None, &["1,0,2"][..]), (Some(false), &["1,0,1", "1,0,2"][..])] {
+        let (_directory, table) = crate::directory_tests::in_directory();
+        let mut table = table.with("primary_key", list("k"));
+        if let Some(upserts) = upserts {
+            table = table.with("upsert_enabled", upserts);
+        }
+        let added = table.sink().settings_at_submission(&table.settings).await.expect("loads");
+        table.settings.extend(added);
+        let mut job = table.job(1, &schema(INPUT)).await;
+        job.commit("1 0 1").await;
+        job.commit("1 0 2").await;
+        assert_eq!(table.rows(READ).await, rows);
+    }
+}

@@ -27,7 +27,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(
         "upsert_enabled",
         Boolean,
-        "Whether an input without updates replaces rows too; by default as `write.upsert.enabled` says.",
+        "Whether an input without updates replaces rows too; by default if it has a primary key.",
     )
     .in_sql(),
     IGNORE_REFUSED_UPDATES,
