@@ -10,9 +10,8 @@
 //! reading.
 //!
 //! An attempt that follows a stop or a failure discovers once before its tasks are placed, so the splits that
-//! it has missed hold the watermark back from the start. If a source does not answer, the attempt waits a
-//! little, and then starts with a warning: it holds slots and committed output meanwhile, and the error may
-//! never pass.
+//! it has missed hold the watermark back from the start. If a source does not answer, the attempt waits,
+//! although it holds slots and committed output meanwhile. An error that cannot pass fails the job.
 //!
 //! Beside each later discovery the source sees the finished splits of the last checkpoint, since only their
 //! positions tell how much was read. If one of them has got more input, the job fails.
@@ -45,8 +44,10 @@ use crate::splits::positions::{owned, splits_in};
 use crate::splits::source::SourceSplits;
 use crate::wire;
 
-/// How long one attempt waits for them in all. Kafka's client gives its reason after 10 s.
-const MISSED_WAIT_MAX: Duration = Duration::from_secs(15);
+/// How long the first look for missed splits may take. Kafka's client gives its reason after 10 s.
+const MISSED_TIMEOUT_MIN: Duration = Duration::from_secs(15);
+/// How long later looks may take. Each gets twice the time of the slowest, so that a long listing ends.
+const MISSED_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// The splits of each source.
 pub(super) type Splits = BTreeMap<OperatorUid, SourceSplits>;
@@ -57,8 +58,8 @@ pub(super) type Discovered = Result<Vec<Value>, NotDiscovered>;
 /// Why a source could not tell its new splits.
 pub(super) struct NotDiscovered {
     pub(super) reason: String,
-    /// Whether the outside system may answer later.
-    may_heal: bool,
+    /// The error code, unless the outside system may answer later.
+    pub(super) lasting_code: Option<&'static str>,
     /// The error code, if the job must fail because it has missed input.
     pub(super) fatal_code: Option<&'static str>,
 }
@@ -66,7 +67,8 @@ pub(super) struct NotDiscovered {
 impl From<OperatorError> for NotDiscovered {
     fn from(error: OperatorError) -> Self {
         let may_heal = error.domain == ErrorDomain::External && error.retry != RetryHint::GiveUp;
-        NotDiscovered { reason: format!("{} [{}]", report(&error), error.code), may_heal, fatal_code: None }
+        let reason = format!("{} [{}]", report(&error), error.code);
+        NotDiscovered { reason, lasting_code: (!may_heal).then_some(error.code), fatal_code: None }
     }
 }
 
@@ -80,7 +82,7 @@ async fn in_time<T>(
         answer = asked => answer.map_err(NotDiscovered::from),
         () = clock.sleep(timeout) => {
             let reason = format!("it took longer than {}", seconds(timeout));
-            Err(NotDiscovered { reason, may_heal: true, fatal_code: None })
+            Err(NotDiscovered { reason, lasting_code: None, fatal_code: None })
         }
     }
 }
@@ -97,7 +99,8 @@ async fn found_unless_missed(
     match missed {
         Ok(None) => found,
         Ok(Some(missed)) => {
-            Err(NotDiscovered { reason: report(&missed), may_heal: false, fatal_code: Some(missed.code) })
+            let code = Some(missed.code);
+            Err(NotDiscovered { reason: report(&missed), lasting_code: code, fatal_code: code })
         }
         Err(error) => {
             tracing::warn!(source = %uid, "cannot check finished splits for more input: {}", error.reason);
@@ -114,8 +117,8 @@ pub(super) struct Discovery {
     finished: BTreeMap<OperatorUid, Vec<Split>>,
     /// The tasks were adopted. Their first checkpoint tells which splits they have.
     awaits_checkpoint: bool,
-    /// How much longer the attempt may wait for the splits that it has missed.
-    missed_wait_left: Duration,
+    /// How long the next look for missed splits may take.
+    missed_timeout: Duration,
     /// The sources whose last discovery has failed.
     failing: BTreeSet<OperatorUid>,
 }
@@ -127,7 +130,7 @@ impl Discovery {
             splits: Splits::new(),
             finished: BTreeMap::new(),
             awaits_checkpoint: false,
-            missed_wait_left: MISSED_WAIT_MAX,
+            missed_timeout: MISSED_TIMEOUT_MIN,
             failing: BTreeSet::new(),
         }
     }
@@ -171,11 +174,10 @@ impl Discovery {
     }
 
     pub(super) fn reset_missed_wait(&mut self) {
-        self.missed_wait_left = MISSED_WAIT_MAX;
+        self.missed_timeout = MISSED_TIMEOUT_MIN;
     }
 
-    /// Discovers, after `pause`, the splits that came while no task ran. `false` if there can be none, or
-    /// the attempt has no time left for them.
+    /// Discovers, after `pause`, the splits that came while no task ran. `false` if there can be none.
     pub(super) fn discover_missed(
         &self,
         job: &Plans,
@@ -183,10 +185,7 @@ impl Discovery {
         pause: Duration,
         background: &Background,
     ) -> bool {
-        let timeout = self.missed_wait_left.saturating_sub(pause);
-        if timeout.is_zero() {
-            return false;
-        }
+        let timeout = self.missed_timeout;
         let sources = job.operators(PlannedRole::Source);
         let asked = sources.filter(|source| self.interval(source).is_some()).map(|source| {
             let (uid, found) = (source.uid.clone(), self.discover(source, Vec::new(), pause, timeout));
@@ -202,16 +201,15 @@ impl Discovery {
         true
     }
 
-    /// Adds the missed splits to those that the tasks start with. Returns what is worth waiting for, if
-    /// anything, and the sources that did not answer, with the reasons.
+    /// Adds the missed splits to those that the tasks start with. Returns the sources that did not answer.
     pub(super) fn add_missed(
         &mut self,
         plan: &JobPlan,
         waited: Duration,
         all: Vec<(OperatorUid, Discovered)>,
-    ) -> (Option<String>, Vec<(OperatorUid, String)>) {
-        self.missed_wait_left = self.missed_wait_left.saturating_sub(waited);
-        let (mut awaited, mut unknown) = (None, Vec::new());
+    ) -> Vec<(OperatorUid, NotDiscovered)> {
+        self.missed_timeout = waited.saturating_mul(2).clamp(self.missed_timeout, MISSED_TIMEOUT_MAX);
+        let mut unknown = Vec::new();
         for (uid, found) in all {
             let mut vertices = plan.vertices.iter();
             let vertex = vertices.find(|vertex| vertex.operators.iter().any(|source| source.uid == uid));
@@ -222,16 +220,13 @@ impl Discovery {
                     let parallelism = vertex.map_or(1, |vertex| vertex.parallelism);
                     self.splits.entry(uid).or_default().add_open(found, parallelism);
                 }
-                Err(NotDiscovered { reason, may_heal, .. }) => {
-                    tracing::warn!(source = %uid, "cannot discover new splits: {reason}");
-                    if may_heal {
-                        awaited = Some(format!("needs the splits of source '{uid}': {reason}"));
-                    }
-                    unknown.push((uid, reason));
+                Err(failure) => {
+                    tracing::warn!(source = %uid, "cannot discover new splits: {}", failure.reason);
+                    unknown.push((uid, failure));
                 }
             }
         }
-        (awaited, unknown)
+        unknown
     }
 
     /// The tasks of an attempt run: starts to discover splits, or waits for a checkpoint of adopted tasks.

@@ -204,6 +204,10 @@ async fn later_attempt_waits_for_a_source_that_is_down_and_says_so() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut served, down) = (Served::start_mortal(dir.path()).await, dir.path().join("down"));
     let (mut worker, id) = wait_for_source(&mut served, &down).await;
+    let end = served.clock.monotonic() + Duration::from_secs(17);
+    let clock = served.clock.clone();
+    let has_waited = |_: &v1::JobDetails| clock.monotonic() >= end;
+    served.until(&id, has_waited, |clock| clock.advance(Duration::from_millis(100))).await;
     std::fs::remove_file(&down).expect("it is there");
     assert_eq!(deployed(&served, &mut worker).await, [(0, Some(1)), (1, None), (2, None)]);
     let details = served.details(&id).await;
@@ -211,23 +215,17 @@ async fn later_attempt_waits_for_a_source_that_is_down_and_says_so() {
     served.kill();
 }
 
-/// It waited for ever, and so did its committed output.
 #[tokio::test]
-async fn later_attempt_starts_with_a_warning_when_its_source_lists_nothing() {
-    for (setting, has_waited) in [("down_if", true), ("hangs", false), ("gone", false)] {
+async fn later_attempt_never_starts_without_the_splits_of_a_source() {
+    for (setting, said) in [("hangs", "needs the splits"), ("gone", "cannot list its new splits")] {
         let dir = tempfile::tempdir().expect("a directory");
         let mut served = Served::start_mortal(dir.path()).await;
-        let graph = job_that_finds_with(3, &[(setting, dir.path().to_str().expect("UTF-8").into())]);
-        let (mut worker, id) = fail_once(&mut served, graph, 1).await;
-        let limit = served.clock.monotonic() + Duration::from_secs(30);
-        let step = |clock: &FakeClock| {
-            assert!(clock.monotonic() < limit, "{setting}: it still waits");
-            clock.advance(Duration::from_millis(100));
-        };
-        let details = served.until(&id, |details| !warnings(details).is_empty(), step).await;
-        let mut events = details.timeline.iter().flat_map(|timeline| &timeline.events);
-        assert_eq!(events.any(|event| event.text.contains("needs the splits")), has_waited, "{setting}");
-        assert_eq!(deployed(&served, &mut worker).await, [(0, Some(1))]);
+        let graph = job_that_finds_with(3, &[(setting, Value::Bool(true))]);
+        let (_worker, id) = fail_once(&mut served, graph, 1).await;
+        let says = |details: &v1::JobDetails| format!("{details:?}").contains(said);
+        let step = |clock: &FakeClock| clock.advance(Duration::from_millis(100));
+        let details = served.until(&id, says, step).await;
+        assert_eq!(warnings(&details), [""; 0], "{setting}");
         served.kill();
     }
 }

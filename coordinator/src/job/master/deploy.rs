@@ -239,10 +239,14 @@ impl Master {
         }
     }
 
+    fn is_stop_ordered(&self) -> bool {
+        matches!(self.ledger.next().accepted, Some(AcceptedOrder::Stop(_)))
+    }
+
     /// Whether splits that came while no task ran are being discovered, after `pause`.
     fn discover_missed(&self, pause: Duration) -> bool {
         let is_listed_just_now = self.restore.manifest().is_none() && !self.lifecycle.has_earlier_attempts();
-        if is_listed_just_now || matches!(self.ledger.next().accepted, Some(AcceptedOrder::Stop(_))) {
+        if is_listed_just_now || self.is_stop_ordered() {
             return false;
         }
         self.discovery.discover_missed(&self.job, self.attempt.token(), pause, &self.background)
@@ -259,8 +263,21 @@ impl Master {
             return;
         }
         let waited = self.now().saturating_sub(asked_at);
-        let (awaited, unknown) = self.discovery.add_missed(&self.job.plan, waited, all);
-        if let Some(awaited) = awaited.filter(|_| self.discover_missed(MISSED_PAUSE)) {
+        let unknown = self.discovery.add_missed(&self.job.plan, waited, all);
+        let lasting = unknown.iter().find_map(|(uid, of)| Some((uid, of.lasting_code?, &of.reason)));
+        if let Some((uid, code, reason)) = lasting.filter(|_| !self.is_stop_ordered()) {
+            let message = format!(
+                "source '{uid}' cannot list its new splits, whose rows would be late: {reason}; correct \
+                 that, and start the job from its last checkpoint"
+            );
+            let failure = self.failure(code, ErrorDomain::User, message);
+            self.happened(Event::Broken(v1::Failure { operator: uid.0.clone(), ..failure }));
+            return;
+        }
+        if let Some((uid, failure)) = unknown.last().filter(|_| self.discover_missed(MISSED_PAUSE)) {
+            // The job has its slots, so their timeout does not apply.
+            self.deadline = None;
+            let awaited = format!("needs the splits of source '{uid}': {}", failure.reason);
             let before = std::mem::replace(&mut self.record.lock().source_awaited, awaited.clone());
             if before.is_empty() {
                 self.tell(event(EventKind::Waiting, format!("the job {awaited}")));
@@ -268,7 +285,8 @@ impl Master {
             return;
         }
         self.record.lock().source_awaited.clear();
-        for (uid, reason) in unknown {
+        // Only a job that is to stop starts without them.
+        for (uid, NotDiscovered { reason, .. }) in unknown {
             let text = format!(
                 "source '{uid}' starts with its known splits; rows of new ones may be late: {reason}"
             );
