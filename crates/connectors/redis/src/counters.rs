@@ -3,7 +3,8 @@
 //!
 //! The totals are kept as well, because Redis may lose them: it comes back empty, with data of an hour ago,
 //! or as a replica that was a second behind. `publish` finds that out and leaves a note in Redis. The next
-//! checkpoint then has all totals.
+//! checkpoint then has all totals. So it has after Redis has evicted keys, if counters expire. A server that
+//! may evict any key is refused: without its own keys the sink cannot tell what it has added to a counter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use xxhash_rust::xxh3::{Xxh3Builder, xxh3_64};
 
 use crate::command::{Action, Command, Counter};
 use crate::composite::{COLLISION, CompositePlace};
+use crate::failure::REFUSED;
 use crate::increments::{Increment, Origin};
 use crate::link::Link;
 use crate::render::RowJson;
@@ -167,6 +169,8 @@ pub struct CounterWriter {
     link: Link,
     /// Before this monotonic time nobody asks Redis for notes.
     note_after: Duration,
+    /// How many keys Redis had evicted at the last checkpoint.
+    evicted_keys: u64,
 }
 
 impl CounterWriter {
@@ -211,6 +215,7 @@ impl CounterWriter {
             memory: context.memory.buffer(),
             link: Link::of_writer(address, context),
             note_after: Duration::ZERO,
+            evicted_keys: 0,
         };
         for table in context.restored.iter().flat_map(|state| &state.tables) {
             writer.restore(table)?;
@@ -220,17 +225,11 @@ impl CounterWriter {
         Ok(writer)
     }
 
-    /// Says what is risky about the server. One that does not answer is asked again by the next attempt.
+    /// Refuses a server that may evict any key. One that does not answer is asked again at each checkpoint.
     async fn look_at_server(&mut self) -> Result<()> {
         let Ok(answers) = self.link.try_ask(&[redis::cmd("INFO")]).await? else { return Ok(()) };
-        let said: String = crate::writer::read(crate::writer::one(answers)?)?;
-        if let Some(policy) = said.lines().find(|line| line.starts_with("maxmemory_policy:allkeys")) {
-            tracing::warn!(
-                "Redis removes any key when its memory is used up ({policy}): counters can become wrong. Set \
-                 maxmemory-policy to noeviction"
-            );
-        }
-        Ok(())
+        let info: String = crate::writer::read(crate::writer::one(answers)?)?;
+        evicted_keys(&info).map(drop)
     }
 
     fn count_memory(&mut self) {
@@ -305,12 +304,16 @@ impl CounterWriter {
         if now < self.note_after {
             return Ok(None);
         }
-        let call = redis::cmd("HGET").arg(self.origin.home()).arg("lacks").take();
+        let calls = [redis::cmd("HGET").arg(self.origin.home()).arg("lacks").take(), redis::cmd("INFO")];
         // The first try may only find that the connection is gone.
         for _ in 0..2 {
-            if let Ok(answers) = self.link.try_ask(std::slice::from_ref(&call)).await? {
+            if let Ok(mut answers) = self.link.try_ask(&calls).await? {
+                let info: String = crate::writer::read(answers.pop().unwrap_or(redis::Value::Nil))?;
                 let note: Option<String> = crate::writer::read(crate::writer::one(answers)?)?;
-                return Ok(Some(note.as_deref() != Some("0")));
+                let before = std::mem::replace(&mut self.evicted_keys, evicted_keys(&info)?);
+                let may_be_evicted =
+                    before != self.evicted_keys && self.commands.iter().any(|command| command.ttl_ms > 0);
+                return Ok(Some(may_be_evicted || note.as_deref() != Some("0")));
             }
         }
         self.note_after = now + NOTE_AGAIN;
@@ -462,6 +465,22 @@ impl SinkWriter for CounterWriter {
     }
 
     async fn abort(&mut self) {}
+}
+
+/// How many keys the server has evicted, by its answer to `INFO`.
+///
+/// **Errors**: it may evict keys that do not expire.
+fn evicted_keys(info: &str) -> Result<u64> {
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let has_limit = field("maxmemory") != Some("0");
+    if let Some(policy) = field("maxmemory_policy").filter(|of| has_limit && of.starts_with("allkeys")) {
+        let message = format!(
+            "Redis removes any key when its memory is used up ({policy}), so counters would become wrong: \
+             set its maxmemory-policy to noeviction or a volatile one, and start from the last checkpoint"
+        );
+        return Err(OperatorError::user(REFUSED, message));
+    }
+    Ok(field("evicted_keys").and_then(|count| count.parse().ok()).unwrap_or_default())
 }
 
 /// The name of a counter: its command, the length of its key, its key, its field.

@@ -406,3 +406,26 @@ fn members_of_one_key_live_as_long_as_the_youngest() {
         }
     });
 }
+
+#[test]
+fn counters_refuse_a_server_that_evicts_any_key_and_return_after_an_eviction() {
+    let server = Arc::new(Mutex::new(RedisServer::start()));
+    let command = |words: &[&str]| server.lock().expect("nobody panics with it").command(words);
+    tokio_run(async {
+        let commands = ["INCRBY rows 1", "EXPIRE rows 100"];
+        let map = settings(&server.lock().expect("nobody panics with it"), &commands);
+        command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru"]);
+        let refused = RedisSink.writer(context(&map, 1)).await.err().expect("it is refused");
+        assert!(refused.message.contains("maxmemory-policy"), "{refused}");
+
+        command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+        let mut sink = Counting::open(&server, &commands).await;
+        sink.write(&[0, 1]).await;
+        sink.publish(usize::MAX, None).await;
+        command(&["CONFIG", "SET", "maxmemory", "1"]);
+        assert_eq!(command(&["EXISTS", "rows"]), ["0"], "it is evicted");
+        command(&["CONFIG", "SET", "maxmemory", "0"]);
+        sink.publish(usize::MAX, None).await;
+        assert_eq!(command(&["GET", "rows"]), ["2"]);
+    });
+}
