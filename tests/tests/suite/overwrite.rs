@@ -19,6 +19,33 @@ fn script(table: &Path, statement: &str) -> String {
     )
 }
 
+const DECIDED: &str = r#"
+name: decided
+parameters: {at: null}
+operators:
+  - {uid: rows, kind: file_source, path: "${at}/rows.jsonl", schema: [n BIGINT]}
+  - {uid: changes, kind: file_source, path: "${at}/rules.txt", format: raw, schema: [rule STRING]}
+  - {uid: decide, kind: rules, inputs: [rows, changes]}
+  - {uid: out, kind: file_sink, input: decide, path: "${at}/out", format: json, overwrite: true}
+"#;
+
+#[test]
+fn job_that_overwrites_files_reads_its_rules_first_without_a_checkpoint() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let at = directory.path().display().to_string();
+    let rule = r#"{"id": "large", "when": "n > 1", "action": "block"}"#;
+    for (name, text) in [("job.yaml", DECIDED), ("rows.jsonl", r#"{"n": 2}"#), ("rules.txt", rule)] {
+        std::fs::write(format!("{at}/{name}"), format!("{text}\n")).expect("the directory is ours");
+    }
+    let cluster = Cluster::start(1, 4);
+    let job = cluster.submit(&[&format!("{at}/job.yaml")], &[("at", &at)]);
+    let info = cluster.wait_for(&job, "FINISHED");
+    assert_eq!(weir_tests::crash::count(&info, "Checkpoints"), 0, "{info}");
+    let parts = files_below(&directory.path().join("out"));
+    let rows: String = parts.iter().filter_map(|part| std::fs::read_to_string(part).ok()).collect();
+    assert!(rows.contains(r#""action":"block""#), "{rows}");
+}
+
 #[test]
 fn overwrite_is_one_commit_of_its_whole_input_or_none() {
     let lake = tempfile::tempdir().expect("a directory");

@@ -242,7 +242,8 @@ impl Master {
         let unfinished: Vec<_> = sources.map(|(source, _)| (source, self.task_token(source))).collect();
         match self.held_sources.next_step(&unfinished) {
             HeldStep::Wait => {}
-            HeldStep::Ask(request) => self.checkpointing.ask(request),
+            // A job that must not take a checkpoint refuses it, which releases the source too.
+            HeldStep::Ask(request) => self.ask(request),
             HeldStep::Release => {
                 let Some(link) = self.attempt.link_of(task) else { return };
                 link.notify(v1::Notify {
