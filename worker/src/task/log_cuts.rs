@@ -87,7 +87,12 @@ impl LogCuts {
     }
 
     /// Keeps a barrier until [`LogCuts::due_trigger`] returns it. `false` if it is to be sent at once.
-    pub(super) fn delays(&mut self, barrier: Barrier, after: AfterBarrier) -> bool {
+    /// A source that `is_held` has given no rows, and would never read up to a cut.
+    pub(super) fn delays(&mut self, barrier: Barrier, after: AfterBarrier, is_held: bool) -> bool {
+        if is_held {
+            self.pass(barrier.checkpoint);
+            return false;
+        }
         self.ask(barrier.checkpoint, Some((barrier, after)), self.patience);
         self.seat.is_some()
     }
@@ -164,7 +169,7 @@ mod tests {
     fn trigger(cuts: &mut LogCuts, checkpoint: u64, passage: Passage) {
         let barrier = Barrier { checkpoint: CheckpointId(checkpoint), passage };
         cuts.overtake_timer.barrier_arrived(barrier);
-        assert!(cuts.delays(barrier, AfterBarrier::GoOn) && cuts.must_read());
+        assert!(cuts.delays(barrier, AfterBarrier::GoOn, false) && cuts.must_read());
     }
 
     fn due(cuts: &LogCuts) -> Option<u64> {
@@ -187,6 +192,14 @@ mod tests {
         assert_eq!(due(&cuts), Some(2));
         cuts.pass(CheckpointId(2));
         assert_eq!((due(&cuts), cuts.must_read()), (None, false));
+    }
+
+    #[test]
+    fn held_source_sends_its_barrier_at_once_and_lets_its_reader_pass_the_cut() {
+        let (mut cuts, seat, _) = following();
+        let barrier = Barrier { checkpoint: CheckpointId(1), passage: Passage::Waits };
+        assert!(!cuts.delays(barrier, AfterBarrier::GoOn, true));
+        assert_eq!((seat.wait_at(CheckpointId(1)).now_or_never(), due(&cuts)), (Some(()), None));
     }
 
     #[test]

@@ -96,6 +96,11 @@ impl TaskSource {
         }
     }
 
+    /// A held source would never read up to the end of a transaction.
+    fn may_stop(&mut self) -> bool {
+        self.start.is_held() || self.cuts.may_stop()
+    }
+
     /// Whether the task stops asking for events while all that the source reads is ahead.
     fn pauses_as_a_whole(&self) -> bool {
         !self.reader.can_hold_back() && !self.cuts.must_read()
@@ -122,7 +127,7 @@ pub async fn run(
     let (now, back_pressured) = (runner.clock.monotonic(), runner.counters.back_pressured());
     let mut listening = ListeningTime::new(source.watermark_interval, now, back_pressured);
     let end = loop {
-        if let Some(mode) = stop.borrow_and_update().filter(|_| source.cuts.may_stop()) {
+        if let Some(mode) = stop.borrow_and_update().filter(|_| source.may_stop()) {
             break SourceEnd::Ordered(mode);
         }
         if obey_all(runner, source, orders).await? {
@@ -350,7 +355,8 @@ async fn obey(runner: &mut TaskRunner, source: &mut TaskSource, order: TaskOrder
             return Ok(false);
         }
     };
-    Ok(!source.cuts.delays(barrier, after) && send_barrier(runner, source, barrier, after).await?)
+    let is_delayed = source.cuts.delays(barrier, after, source.start.is_held());
+    Ok(!is_delayed && send_barrier(runner, source, barrier, after).await?)
 }
 
 /// Sends a barrier with the reader's positions. `true` when the source has to stop after it.
