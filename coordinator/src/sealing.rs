@@ -1,6 +1,8 @@
 //! Seals the secrets that a graph carries as it enters the cluster (decision 0075). Nothing behind that door
 //! has them in the clear, and no sealed one gets in from outside.
 
+mod webhooks;
+
 use prost::Message;
 use weir_connector_spec::written_secret::{self, CARRIED, COPIED, CURE, NEEDS_SEALING, SEALED, replaced};
 use weir_core::error::report;
@@ -27,6 +29,8 @@ const HAS_SECRETS: &str = "has_secrets";
 const PICKLES_AT_STANDBY: &str = "the pickled functions of a program may hold passwords, which do not reach \
                                   the standby site: read secrets in `open`, and apply the program with -D \
                                   python.has-secrets=false";
+const WEBHOOK_AT_STANDBY: &str = "the path and the headers of a webhook may be secrets, which do not reach \
+                                  the standby site: write references such as '${env:NAME}' for them";
 
 /// Who gets the secrets.
 #[derive(Clone, Copy)]
@@ -92,10 +96,13 @@ pub(crate) async fn sealed(
     if let Some(uid) = &written {
         check_policy().map_err(|reason| refusal(uid.clone(), reason))?;
     }
-    // Nobody can tell whether a pickle has a secret, so the policy does not forbid it.
+    // Nobody can tell whether a pickle or a webhook has a secret, so the policy does not forbid them.
     let mut has_pickles = false;
     for operator in &mut graph.operators {
         has_pickles |= carry_pickles(operator);
+        if webhooks::carry(operator) && matches!(owner, Owner::NamedJob { has_standby: true }) {
+            return Err(refusal(operator.uid.clone(), WEBHOOK_AT_STANDBY.to_owned()));
+        }
     }
     let Some(uid) = written.clone().or_else(|| first_with(&graph, CARRIED)) else { return Ok(graph) };
     let scope = match owner {
@@ -256,11 +263,11 @@ fn is_namesake(one: &v1::Operator, other: &v1::Operator) -> bool {
 
 /// A document as it is kept.
 pub(crate) fn without_secrets(document: &v1::JobDocument) -> v1::JobDocument {
-    if document.language != "sql" {
-        return document.clone();
-    }
     let mut parameters = document.parameters.clone().into_iter().collect();
-    let text = weir_sql::syntax::without_secrets(&document.text, &mut parameters);
+    let text = match document.language.as_str() {
+        "sql" => weir_sql::syntax::without_secrets(&document.text, &mut parameters),
+        _ => webhooks::without_secrets(&document.text, &mut parameters),
+    };
     v1::JobDocument {
         language: document.language.clone(),
         text,
@@ -355,6 +362,26 @@ mod tests {
         assert_eq!(refused[0].reason, PICKLES_AT_STANDBY);
         let open = stage("map", "code", false);
         assert_eq!(sealed(open.clone(), with_standby, &meta).await.unwrap(), open);
+    }
+
+    #[tokio::test]
+    async fn address_of_a_webhook_is_sealed_behind_its_server() {
+        let directory = tempfile::tempdir().unwrap();
+        let meta = MetaFiles::open(directory.path(), 1).unwrap();
+        let job = |url: &str| {
+            let settings = Some(convert::map_to_struct(&[("url".to_owned(), url.into())].into()));
+            let operator = v1::Operator { kind: "http_sink".to_owned(), settings, ..Default::default() };
+            v1::JobGraph { operators: vec![operator], ..Default::default() }
+        };
+        let kept = sealed(job("https://h/sesame"), Owner::Job, &meta).await.unwrap();
+        let reference = format!("env:{}", sealed_names(&kept.operators[0])[0]);
+        assert_eq!(kept, job(&format!("https://h/${{{reference}}}")));
+        assert_eq!(written_secret::open(&reference), Some(Ok("sesame".to_owned())));
+
+        let with_standby = Owner::NamedJob { has_standby: true };
+        let refused = sealed(job("https://h/sesame"), with_standby, &meta).await.unwrap_err();
+        assert_eq!(refused[0].reason, WEBHOOK_AT_STANDBY);
+        assert_eq!(sealed(job("${env:HOOK}"), with_standby, &meta).await.unwrap(), job("${env:HOOK}"));
     }
 
     /// A job with one function, in the setting `place`.

@@ -32,6 +32,8 @@ const CREDENTIALS: &str = "password passphrase secret secret-key secretkey secre
 /// What the names of such headers contain.
 pub const HEADERS: [&str; 8] =
     ["auth", "cookie", "credential", "key", "password", "secret", "signature", "token"];
+/// The headers of a webhook that are known to be no secrets.
+const PLAIN_HEADERS: [&str; 3] = ["accept", "content-type", "user-agent"];
 /// Secrets are padded to a multiple of this, which hides their lengths.
 const BLOCK_BYTES: usize = 32;
 
@@ -52,6 +54,25 @@ pub fn written(key: &str, value: &str) -> Vec<Range<usize>> {
     let refers = |text: &str| text.contains("${env:") || text.contains("${file:");
     parts.retain(|part| !part.is_empty() && !refers(&value[part.clone()]));
     parts
+}
+
+/// Cuts the `url` or one of the `headers.*` of a webhook into what may be shown and what may be a secret:
+/// the path and the query, or the value of the header. `None` if it has no such part, if [`written`] finds
+/// that part, or if the connector must see the value to refuse it.
+pub fn split_webhook_option<'v>(key: &str, value: &'v str) -> Option<(&'v str, &'v str)> {
+    if value.contains("${") || value.contains(STARS) {
+        return None;
+    }
+    let start = if key == "url" {
+        let (scheme, rest) = value.split_once("://")?;
+        let is_http = ["http", "https"].iter().any(|known| scheme.trim().eq_ignore_ascii_case(known));
+        value.len() - rest.len() + rest.find(['/', '?']).filter(|_| is_http)? + 1
+    } else {
+        let header = key.strip_prefix("headers.")?.to_lowercase();
+        let is_unknown = !PLAIN_HEADERS.contains(&header.as_str()) && written(key, value).is_empty();
+        (is_unknown && !value.contains(['\r', '\n'])).then_some(0)?
+    };
+    Some(value.split_at(start)).filter(|(_, secret)| !secret.is_empty())
 }
 
 /// Ends at the first of Java's escapes, which the connector refuses.
@@ -184,6 +205,22 @@ mod tests {
             ("sasl.jaas.config", "M clientSecret=é;", "M clientSecret=******;"),
         ] {
             assert_eq!(hidden(&carried(key, value)), shown);
+        }
+    }
+
+    #[test]
+    fn webhook_shows_only_its_server_and_known_headers() {
+        for (key, value, expected) in [
+            ("url", "https://h:1/T1/B2?a=b", Some(("https://h:1/", "T1/B2?a=b"))),
+            ("url", "http://h?a=b", Some(("http://h?", "a=b"))),
+            ("url", "https://h/", None),
+            ("url", "https://h/${env:PATH}", None),
+            ("url", "https://h/******", None),
+            ("url", "jdbc:postgresql://h/shop", None),
+            ("headers.X-Jwt", "a", Some(("", "a"))),
+            ("headers.Content-Type", "text/plain", None),
+        ] {
+            assert_eq!(split_webhook_option(key, value), expected, "{value}");
         }
     }
 

@@ -124,6 +124,9 @@ impl HttpSettings {
 
 /// The text with a stand-in for each secret; `None` if one of them is the whole text.
 fn plain(text: &str) -> std::result::Result<Option<String>, String> {
+    if text.contains(weir_connector_spec::written_secret::STARS) {
+        return Err("the stars hide a secret: write it again, or ${env:NAME} or ${file:PATH}".to_owned());
+    }
     let parts = parts(text)?;
     if matches!(parts.as_slice(), [TextPart::Secret(_), ..]) {
         return Ok(None);

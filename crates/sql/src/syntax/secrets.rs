@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Whitespace, Word};
-use weir_connector_spec::written_secret::{STARS, carried, hidden};
+use weir_connector_spec::written_secret::{STARS, carried, hidden, split_webhook_option};
 
 use super::script::{fill, is_significant};
 use super::tokenize;
@@ -54,6 +54,9 @@ pub fn without_secrets(script: &str, parameters: &mut BTreeMap<String, String>) 
 fn starred(key: &str, value: &str) -> String {
     if has_secret_parameter(key, value) {
         return STARS.to_owned();
+    }
+    if let Some((clear, _)) = split_webhook_option(key.trim_start_matches("weir."), value) {
+        return format!("{clear}{STARS}");
     }
     if writes_secret(key, value) { hidden(&carried(key, value)) } else { value.to_owned() }
 }
@@ -173,6 +176,8 @@ mod tests {
             ("/* 'a' = '', -- 'token'='b' */", "/* 'a' = '', -- 'token'='******' */", false),
             ("'password' = 'a', 'user' = 'open", "'password' = '******', 'user' = 'open", false),
             ("set s3.secret-key = a/b; SET a=b", "set s3.secret-key = '******'; SET a=b", false),
+            ("'url' = 'https://h/${p}'", "'url' = 'https://h/******'", true),
+            ("'headers.X-Jwt' = 'a'", "'headers.X-Jwt' = '******'", false),
             (same, same, false),
         ] {
             let mut given =
