@@ -201,6 +201,30 @@ fn rounded_sums_of_a_variance_are_refused() {
 }
 
 #[test]
+fn sessions_that_were_measured_in_local_time_are_refused() {
+    let job = |window: &str| {
+        let script = format!(
+            "SET 'table.local-time-zone' = 'Europe/Berlin';
+             CREATE TABLE pings (truck STRING, t TIMESTAMP_LTZ(3), WATERMARK FOR t AS t)
+             WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json');
+             INSERT INTO shown SELECT truck, COUNT(*) FROM pings
+             GROUP BY truck, {window}(t, INTERVAL '5' MINUTE)"
+        );
+        planned(&script).job
+    };
+    // Weir 0.3 put sessions behind the same shift to local time as other windows.
+    let (mut old, new) = (job("TUMBLE"), job("SESSION"));
+    let sessions = new.operators.iter().find_map(|operator| operator.settings.get("window"));
+    let window = old.operators.iter_mut().find_map(|operator| operator.settings.get_mut("window"));
+    window.expect("it has windows").clone_from(sessions.expect("it has sessions"));
+
+    let [old, new] = [old, new].map(|job| plan(&job, &FakeConnectors).expect("it is right"));
+    let problems = verdicts(&old, &new, &FakeConnectors).into_iter().flat_map(|verdict| verdict.problems);
+    let reasons = String::from_iter(problems.map(|problem| problem.reason));
+    assert!(reasons.contains("its event time was a shifted event time"), "{reasons}");
+}
+
+#[test]
 fn key_or_option_without_effect_gives_a_warning() {
     let keyed = "CREATE TABLE best (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT)
         WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'csv');
