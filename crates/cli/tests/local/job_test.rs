@@ -268,10 +268,16 @@ fn files_may_come_from_other_systems() {
     assert_eq!(recorded.matches("at: null}\r\n").count(), 3, "{recorded}");
 }
 
+const NO_BAD_RECORD: [&str; 3] = [
+    "-Ddead-letters.budget.share=0%",
+    "-Ddead-letters.budget.min-bad-records=1",
+    "-Ddead-letters.budget.then=fail",
+];
+
 #[test]
 fn job_that_fails_is_a_failed_test() {
     let project = Project::of_orders("      - give: {orders: [{}]}\n      - expect: {out: []}\n");
-    let printed = project.test(&["-D", "dead-letters.fail-on-first=true"], 1);
+    let printed = project.test(&NO_BAD_RECORD, 1);
     assert!(printed.contains("step 2: the job fails in 'timed': "), "{printed}");
 }
 
@@ -280,7 +286,7 @@ fn job_that_fails_on_its_open_windows_fails_a_test_without_an_end() {
     let project = Project::of_orders("      - expect: {out: [{total: 10}, {total: 7}]}\n");
     let shares = "{uid: shares, kind: project, input: sums, columns: [total, 1 / (total - 25) AS share]}";
     project.write("job.yaml", &format!("{}  - {shares}\n", JOB_FILE.replace("input: sums", "input: shares")));
-    let printed = project.test(&["-D", "dead-letters.fail-on-first=true"], 1);
+    let printed = project.test(&NO_BAD_RECORD, 1);
     assert!(printed.contains("at the end of the input: the job fails in 'shares': "), "{printed}");
 }
 

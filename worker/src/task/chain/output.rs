@@ -28,6 +28,8 @@ const LETTERS_FULL: &str = "dead-letters-full";
 pub(super) struct BadTreatment {
     /// The operators whose bad records are fatal unless a sink takes them.
     strict_uids: Vec<OperatorUid>,
+    /// Whether every bad record is fatal, also one that a sink takes.
+    refuses_all: bool,
     /// The operators of a stream whose kept letters must not be discarded.
     needed_uids: Vec<OperatorUid>,
     keepers: Option<LetterKeepers>,
@@ -53,9 +55,9 @@ impl Chain {
         self.bad_treatment.keepers = keepers;
     }
 
-    /// Lets any bad record that nothing takes fail the chain, as in a run of `weir test` that allows none.
+    /// Lets any bad record fail the chain. In `weir test`, no coordinator judges a budget of zero.
     pub fn refuse_bad_records(&mut self) {
-        self.bad_treatment.strict_uids = self.nodes.iter().map(|node| node.uid.clone()).collect();
+        self.bad_treatment.refuses_all = true;
     }
 
     /// Lets a bad record that nothing takes fail the task: at once if the job needs every record, and else
@@ -217,8 +219,8 @@ impl Output for ChainOutput<'_> {
                 position = first.position, suppressed, "bad record: {}", first.message
             );
         }
-        if !is_taken
-            && self.chain.bad_treatment.strict_uids.contains(&node.uid)
+        let treatment = &self.chain.bad_treatment;
+        if (treatment.refuses_all || (!is_taken && treatment.strict_uids.contains(&node.uid)))
             && let Some(record) = bad.iter().find(|record| costs_data(record.code))
         {
             self.chain.error.get_or_insert_with(|| fatal(&node.uid, record));
