@@ -180,7 +180,8 @@ class JobFileTest(WithDirectory):
         with contextlib.redirect_stderr(io.StringIO()) as warnings:
             config = self.written(lambda env: kafka_stream(env).print(), env)["config"]
         expected = {"restart-strategy.type": "fixed-delay", "execution.checkpointing.interval": "500 ms"}
-        self.assertEqual(config, expected)
+        budget = {"share": "0%", "min-bad-records": "1", "then": "fail"}
+        self.assertEqual(config, expected | {f"dead-letters.budget.{key}": value for key, value in budget.items()})
         self.assertIn("rest.port has no effect", warnings.getvalue())
 
     def test_a_password_is_carried_for_the_cluster_to_seal(self):

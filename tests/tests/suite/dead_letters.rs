@@ -503,6 +503,15 @@ fn stream_stops_before_it_passes_a_changed_column_and_its_correction_reads_all()
 }
 
 #[test]
+fn budget_of_zero_spares_a_source_that_ignores_parse_errors() {
+    let budget = "dead_letters: {budget: {share: 0%, min_bad_records: 1, then: fail}}";
+    let job = STREAM.replace("    watch: 100 ms\n", "    convert: flink_or_null\n") + budget;
+    let (work, cluster) = (Workspace::new(&job, 10), Cluster::start(1, 1));
+    cluster.wait_for(&work.submit_to(&cluster, &[]), "FINISHED");
+    assert_eq!(work.published_rows(), 9);
+}
+
+#[test]
 fn stream_stops_when_its_letters_are_full_and_goes_on_with_a_larger_bound() {
     let (work, cluster) = (Workspace::new(STREAM, 1), Cluster::start(1, 1));
     work.apply_to(&cluster, &[("dead-letters.keep.max-bytes", "1048576")]);

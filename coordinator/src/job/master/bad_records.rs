@@ -27,6 +27,7 @@ use crate::job::lifecycle::{Event, Stage};
 use crate::job::orders::CheckpointRequest;
 use crate::job::regression::{Candidate, Verdict};
 use crate::job::rejections::Rejection;
+use crate::job::replacing::replacing_sink;
 use crate::job::state::{TaskKey, TaskState};
 use crate::meta::AcceptedOrder;
 use crate::timeline::{EventKind, event};
@@ -67,12 +68,21 @@ impl Master {
         else {
             return;
         };
+        let (plan, registry) = (&self.job.plan, &self.context.registry);
+        let allows_none = budget.budget().allows_no_bad_record();
         let mut counts = RecordCounts::default();
         for (planned, operator) in vertex.operators.iter().zip(&metrics.operators) {
+            // As in the task. But a wrong format must not empty a table that the job overwrites.
+            let is_spared = allows_none
+                && operator.bad_records > 0
+                && registry
+                    .describe_source(&planned.kind, &planned.settings)
+                    .is_some_and(|source| source.ignores_parse_errors)
+                && replacing_sink(plan, registry).is_none();
             let mut bad = 0;
             for gauge in operator.gauges.iter().filter(|gauge| gauge.name == BAD_BY_CODE) {
                 let code = gauge.labels.get("code").cloned().unwrap_or_default();
-                if !costs_data(&code) {
+                if is_spared || !costs_data(&code) {
                     continue;
                 }
                 *counts.bad.entry((operator.operator.clone(), code)).or_default() += gauge.value as u64;

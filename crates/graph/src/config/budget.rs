@@ -18,7 +18,8 @@ const LEAST: &str = "dead-letters.budget.min-bad-records";
 
 const FAIL_ON_FIRST: &str = "dead-letters.fail-on-first";
 const TOLERATED: &str = "dead-letters.tolerated-operators";
-/// Keys of Weir 0.3, which stored jobs have. They are converted to a budget where one says the same.
+/// Keys of Weir 0.3, which stored jobs have. The first is read as a budget of zero. The second has no
+/// effect: that budget spares only the sources that ignore parse errors.
 pub const FORMER_BUDGET_KEYS: [&str; 2] = [FAIL_ON_FIRST, TOLERATED];
 
 const WINDOW_DEFAULT: Duration = Duration::from_secs(600);
@@ -81,10 +82,7 @@ impl ErrorBudget {
     /// Reads the keys; `None` without a share. Problems are recorded in `settings`.
     pub(super) fn read(settings: &Settings<'_>) -> Option<ErrorBudget> {
         let fails_on_first = settings.boolean(FAIL_ON_FIRST) == Some(true);
-        // A budget has no exceptions.
-        let has_exceptions = settings.text(TOLERATED).is_some_and(|uids| !uids.trim().is_empty());
-        let former = (fails_on_first && !has_exceptions).then_some(ErrorBudget::NO_BAD_RECORD);
-        ErrorBudget::read_own_keys(settings).or(former)
+        ErrorBudget::read_own_keys(settings).or(fails_on_first.then_some(ErrorBudget::NO_BAD_RECORD))
     }
 
     fn read_own_keys(settings: &Settings<'_>) -> Option<ErrorBudget> {

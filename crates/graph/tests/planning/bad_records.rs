@@ -22,7 +22,7 @@ fn only_a_job_that_ends_and_allows_no_bad_record_needs_every_record() {
 }
 
 #[test]
-fn stored_keys_for_the_first_bad_record_become_a_budget_where_one_says_the_same() {
+fn stored_keys_for_the_first_bad_record_become_a_budget_unless_the_job_has_one() {
     let allows_none = |keys: &[(&str, &str)]| {
         let mut job = job(1, vec![source(), operator("out", "out", &["src"], &[])]);
         job.config.extend(keys.iter().map(|(key, value)| (format!("dead-letters.{key}"), (*value).into())));
@@ -30,6 +30,6 @@ fn stored_keys_for_the_first_bad_record_become_a_budget_where_one_says_the_same(
     };
     assert_eq!(allows_none(&[("fail-on-first", "true")]), Some(true));
     assert_eq!(allows_none(&[("fail-on-first", "false")]), None);
-    assert_eq!(allows_none(&[("fail-on-first", "true"), ("tolerated-operators", "src")]), None);
+    assert_eq!(allows_none(&[("fail-on-first", "true"), ("tolerated-operators", "src")]), Some(true));
     assert_eq!(allows_none(&[("fail-on-first", "true"), ("budget.share", "1 %")]), Some(false));
 }

@@ -75,6 +75,14 @@ def duration(time: Any) -> str:
     return f"{milliseconds(time)} ms"
 
 
+def default_budget(given: Mapping[str, Any]) -> dict[str, str]:
+    """As in Flink, a bad record fails the job, unless the program has an error budget of its own."""
+    budget = {"share": "0%", "min-bad-records": "1", "then": "fail"}
+    if "dead-letters.budget.share" in given:
+        return {}
+    return {f"dead-letters.budget.{key}": value for key, value in budget.items()}
+
+
 def for_job(given: Mapping[str, Any]) -> dict[str, Any]:
     """The keys that Weir has, by its names."""
     config = {}

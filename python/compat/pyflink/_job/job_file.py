@@ -87,7 +87,8 @@ def _shared_config(jobs: Sequence[Job]) -> dict[str, Any]:
                     f"The jobs of this program become one, but set {key} to {shared[key]} and to {value}. "
                     "Give them one value, or run the program with `python`."
                 )
-    return {key: value for job in jobs for key, value in job.defaults.items()} | shared
+    defaults = {key: value for job in jobs for key, value in job.defaults.items()}
+    return keys.default_budget(shared) | defaults | shared
 
 
 def _literal(value: Any) -> Any:

@@ -132,7 +132,8 @@ class Session:
         is_submitted = bool(os.environ.get(running.JOB_FILE_VARIABLE))
         workers_executable = "python3" if is_submitted else sys.executable
         interpreters = {"python.executable": workers_executable, "python.client.executable": sys.executable}
-        settings = {**_AS_FLINK, **interpreters, **self._settings()}
+        given = self._settings()
+        settings = {**_AS_FLINK, **keys.default_budget(given), **interpreters, **given}
         # These shape the job file. The planner would call them useless.
         settings.pop(keys.HAS_SECRETS, None)
         settings.pop(keys.STATEMENT_UID, None)
