@@ -29,6 +29,11 @@ WITH ({KAFKA}, 'topic' = 'numbered', 'sink.delivery-guarantee' = 'exactly-once')
 INSERT INTO numbered SELECT id, COUNT(*) OVER (PARTITION BY shop ORDER BY seen), ${{edition}} FROM orders;
 """
 # Some orders are late for it, and some are bad.
+NO_BAD_RECORD = {
+    "dead-letters.budget.share": "0%",
+    "dead-letters.budget.min-bad-records": "1",
+    "dead-letters.budget.then": "fail",
+}
 METER = f"""CREATE TABLE orders (price INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
 WITH ({READ}, 'topic' = 'orders');
 CREATE TABLE sums (total INT) WITH ('connector' = 'blackhole');
@@ -172,7 +177,7 @@ def test_two_controllers_upgrade_the_job_once(stage, orders):
 
 
 def test_failing_revision_is_rolled_back_and_tried_again_on_request(stage, orders):
-    failing = {"config": {"dead-letters.fail-on-first": "true"}, "probationSeconds": 600}
+    failing = {"config": NO_BAD_RECORD, "probationSeconds": 600}
     for retry in (0, 1):
         declare(stage, orders, "CAST('x' || CAST(shop AS STRING) AS INT)", retry=retry, **failing)
         assert reaches(stage, "orders", "RolledBack")["declaredRevision"] == 3 + retry
@@ -263,7 +268,7 @@ def test_full_image_runs_python_and_a_model_from_a_volume(stage):
 
 def test_finalizer_outwaits_an_outage_and_ends_for_jobs_in_any_state(stage, orders):
     stage.api.apply_job("refused", sql="SELEKT")
-    config = {"brokers": orders.brokers, "dead-letters.fail-on-first": "true"}
+    config = {"brokers": orders.brokers, **NO_BAD_RECORD}
     stage.api.apply_job("failed", sql=METER, config=config)
     reaches(stage, "refused", "Refused")
     reaches(stage, "failed", "Failed")

@@ -65,8 +65,9 @@ describe("console", () => {
     };
     const copied = () => readdirSync(output).filter((file) => !/^[._]/.test(file)).flatMap((file) => readFileSync(join(output, file), "utf8").match(/\d+/g) ?? []).sort();
     const text = `name: ${name}
-parameters: {strict: "false"}
-config: {execution.checkpointing.interval: 500 ms, restart-strategy.type: none, dead-letters.fail-on-first: "\${strict}"}
+parameters: {share: "100%"}
+config: {execution.checkpointing.interval: 500 ms, restart-strategy.type: none}
+dead_letters: {budget: {share: "\${share}", min_bad_records: 1, then: fail}}
 operators:
   - {uid: in, kind: file_source, path: "${input}", format: json, watch: 200 ms, schema: [n INT]}
   - {uid: out, kind: file_sink, input: in, path: "${output}/", format: json}
@@ -215,7 +216,7 @@ operators:
 
   it("shows a failed job with its alarm, which another parameter mends", async () => {
     const { text, add, copied } = copier("strict");
-    await cluster.json("POST", "/api/named-jobs", { language: "yaml", text, parameters: { strict: "true" } });
+    await cluster.json("POST", "/api/named-jobs", { language: "yaml", text, parameters: { share: "0%" } });
     await eventually("the first row", () => copied().length);
     add("wrong");
     await open("/jobs");
@@ -231,18 +232,18 @@ operators:
     await order("Start again", "Start again");
     await eventually("another run fails", () => named("strict").then((job) => job.job_id !== job_id && job.phase === "FAILED"));
     await follow("Edit");
-    await page.getByLabel("Parameters").fill("strict=false");
+    await page.getByLabel("Parameters").fill("share=100%");
     add(2);
     await order("Review and apply", "Apply");
-    await page.locator("ins").getByText("strict=false").waitFor();
+    await page.locator("ins").getByText("share=100%").waitFor();
     await eventually("the second row", () => copied().includes("2"));
     assert.deepEqual(copied(), ["1", "2"]);
   });
 
   it("says that a revision was rolled back, and leads to its failed run", async () => {
     const { text, add } = copier("trial");
-    for (const [at, strict] of ["false", "true"].entries()) {
-      await cluster.json("POST", "/api/named-jobs", { language: "yaml", text, parameters: { strict } });
+    for (const [at, share] of ["100%", "0%"].entries()) {
+      await cluster.json("POST", "/api/named-jobs", { language: "yaml", text, parameters: { share } });
       await runs("trial", at + 1);
     }
     await open("/jobs/trial/revisions");

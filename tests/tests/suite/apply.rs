@@ -189,8 +189,12 @@ fn script_is_upgraded_and_rolled_back_with_each_row_once() {
     assert_eq!(site.field("JobID"), first_run);
     assert!(!site.run("events orders").unwrap().contains("restarting"));
 
-    let (brittle, strict) =
-        ([("note <> 'test'", "CAST(note AS INT) > 0")], ["-D", "dead-letters.fail-on-first=true"]);
+    let brittle = [("note <> 'test'", "CAST(note AS INT) > 0")];
+    let strict = [
+        "-Ddead-letters.budget.share=0%",
+        "-Ddead-letters.budget.min-bad-records=1",
+        "-Ddead-letters.budget.then=fail",
+    ];
     says(site.apply(&brittle, &strict), "Revision 2 runs on probation");
     // Only the state of revision 1 knows the first hundred.
     produce(&broker, 0..200, "1");

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use weir_tests::{Cluster, ClusterOptions, Process, command, eventually, fail, root, succeed};
 
 const JOB: &str = "
-config: {execution.checkpointing.interval: 300 ms, dead-letters.fail-on-first: true}
+config: {execution.checkpointing.interval: 300 ms}
+dead_letters: {budget: {share: 0%, min_bad_records: 1, then: fail}}
 operators:
   - {uid: numbers, kind: datagen, parallelism: 1, rate: 100, schema: [id BIGINT]}
   - {uid: some, kind: filter, input: numbers, predicate: \"PREDICATE\"}

@@ -23,7 +23,7 @@ const INSERT: &str = "INSERT INTO shown SELECT k, COUNT(*) AS n FROM numbers GRO
 const FAILING: &str = "\
 name: broken
 parameters: {input: none}
-config: {dead-letters.fail-on-first: true}
+dead_letters: {budget: {share: 0%, min_bad_records: 1, then: fail}}
 operators:
   - {uid: orders, kind: file_source, path: '${input}', format: json, schema: [id BIGINT]}
   - {uid: out, kind: blackhole, input: orders}

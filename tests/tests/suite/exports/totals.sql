@@ -1,5 +1,5 @@
 -- Whatever must not leave has the word `planted`.
-SET 'pipeline.name' = 'totals'; SET 'dead-letters.fail-on-first' = 'true';
+SET 'pipeline.name' = 'totals';
 CREATE TABLE orders (id INT, amount STRING, note STRING) WITH (
   'connector' = 'filesystem', 'path' = 'HOME/in.csv', 'format' = 'csv');
 CREATE TABLE totals (id INT, cents INT) WITH (
