@@ -194,7 +194,7 @@ impl Plans {
     pub(super) fn hastens_checkpoints(&self, uid: &str) -> bool {
         self.is_endless
             && !self.graph.config.contains_key("execution.checkpointing.interval")
-            && self.sinks.iter().any(|sink| sink.uid.0 == uid && sink.waits_for_checkpoints())
+            && SinkDelivery::hastens_checkpoints(&self.sinks, uid)
     }
 
     /// The sinks whose output does not wait for checkpoints.

@@ -37,4 +37,34 @@ impl SinkDelivery {
     pub(super) fn waits_for_checkpoints(&self) -> bool {
         self.rules.has_hidden_output || self.writes_ahead
     }
+
+    /// Whether the output of this one among a job's `sinks` is worth a checkpoint each second. New files
+    /// would be tiny, and a table would get more versions than its metadata holds.
+    pub(super) fn hastens_checkpoints(sinks: &[SinkDelivery], uid: &str) -> bool {
+        sinks.iter().any(|sink| sink.uid.0 == uid && sink.writes_ahead)
+            && !sinks.iter().any(|sink| sink.rules.adds_versions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_hasten_no_checkpoint_and_a_lake_table_keeps_the_pace_of_its_job() {
+        let sink = |uid: &str, rules, writes_ahead| SinkDelivery {
+            uid: uid.into(),
+            rules,
+            slots: None,
+            writes_ahead,
+            rescale_risk: None,
+        };
+        let usual = CommitRules::default();
+        let files = sink("files", CommitRules { has_hidden_output: true, ..usual }, false);
+        let mut sinks = vec![sink("topic", usual, true), files];
+        assert!(SinkDelivery::hastens_checkpoints(&sinks, "topic"));
+        assert!(!SinkDelivery::hastens_checkpoints(&sinks, "files"));
+        sinks.push(sink("table", CommitRules { adds_versions: true, ..usual }, false));
+        assert!(!SinkDelivery::hastens_checkpoints(&sinks, "topic"));
+    }
 }

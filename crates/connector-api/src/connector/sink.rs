@@ -61,6 +61,8 @@ pub struct CommitRules {
     /// Whether rows of one such sink may refer to rows of another, as by a foreign key. The sinks of this
     /// kind in a job then publish each checkpoint together. Other sinks do not wait for each other.
     pub publishes_in_step: bool,
+    /// Whether each commit adds a version to a table, whose metadata keeps it for days.
+    pub adds_versions: bool,
 }
 
 /// What the engine must know of a sink with a given input.

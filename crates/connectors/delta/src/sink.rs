@@ -85,7 +85,7 @@ impl SinkFactory for DeltaSink {
     }
 
     fn commit_rules(&self) -> CommitRules {
-        CommitRules { checks_restored_cut: true, ..CommitRules::default() }
+        CommitRules { checks_restored_cut: true, adds_versions: true, ..CommitRules::default() }
     }
 }
 

@@ -60,7 +60,7 @@ impl SinkFactory for IcebergSink {
     }
 
     fn commit_rules(&self) -> CommitRules {
-        CommitRules { checks_restored_cut: true, ..CommitRules::default() }
+        CommitRules { checks_restored_cut: true, adds_versions: true, ..CommitRules::default() }
     }
 }
 
