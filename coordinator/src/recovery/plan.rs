@@ -139,6 +139,17 @@ pub fn sink_values(manifest: &Manifest, sink: &PlannedOperator) -> Vec<SinkState
     before.flat_map(|state| &state.subtasks).map(values).collect()
 }
 
+/// The same for a sink with so many `slots`, without the subtasks beyond them that have left nothing to
+/// publish. A sink that wrote at once may have had any parallelism.
+pub fn sink_values_for_slots(manifest: &Manifest, sink: &PlannedOperator, slots: u32) -> Vec<SinkState> {
+    let before = manifest.operators.iter().filter(|state| state.uid == sink.uid);
+    let with_output = before.flat_map(|state| &state.subtasks).filter(|of| !of.committables.is_empty());
+    let with_output = BTreeSet::from_iter(with_output.map(|of| of.subtask_index.0));
+    let mut saved = sink_values(manifest, sink);
+    saved.retain(|of| of.subtask.0 < slots || !of.values.is_empty() || with_output.contains(&of.subtask.0));
+    saved
+}
+
 /// The state of tasks that go back to a checkpoint of their own attempt while others run on. Each gets what
 /// it had, and nothing of other subtasks, which still have theirs. Their `splits` go back too.
 pub fn restore_alone(

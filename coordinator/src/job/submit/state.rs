@@ -18,7 +18,7 @@ use crate::catalog::ConnectorCatalog;
 use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::plans::as_it_was;
-use crate::recovery::plan::{UnclaimedState, check, sink_values};
+use crate::recovery::plan::{UnclaimedState, check, sink_values_for_slots};
 use crate::sealing::OwnSecrets;
 use crate::splits::restored::sources_fit;
 use crate::states::TaskKey;
@@ -164,10 +164,12 @@ fn sinks_fit(manifest: &Manifest, job: &PreparedJob, context: &CoordinatorContex
     let operators = job.plan.vertices.iter().flat_map(|vertex| &vertex.operators);
     let mut problems = Vec::new();
     for sink in operators.filter(|operator| operator.role == PlannedRole::Sink) {
-        let restored = sink_values(manifest, sink);
         let Some(input) = sink.inputs.first() else { continue };
         let configured = context.registry.configured_sink(&sink.kind, &sink.settings);
-        let fits = configured.and_then(|sink| sink.check_restore(input, &restored));
+        let fits = configured.and_then(|configured| {
+            let slots = configured.slots().unwrap_or(u32::MAX);
+            configured.check_restore(input, &sink_values_for_slots(manifest, sink, slots))
+        });
         if let Err(error) = fits {
             let reason = format!("{} [{}]", report(&error), error.code);
             problems.push(Problem {

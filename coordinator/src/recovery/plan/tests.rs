@@ -469,6 +469,19 @@ fn watermarks_follow_their_splits_and_equal_shared_tables_are_restored_once() {
     assert_eq!(contents(3, (1, 0), "out"), [100, 7, 101, 8, 102, 8], "a sink gets everything");
 }
 
+#[test]
+fn subtasks_that_have_left_nothing_need_no_sink_slot() {
+    let plan = plan(1, 4);
+    let mut manifest = manifest(&plan, &[]);
+    let subtasks = &mut manifest.operators.last_mut().expect("the sink").subtasks;
+    for subtask in subtasks.iter_mut() {
+        (subtask.sink_states, subtask.committables) = (Vec::new(), Vec::new());
+    }
+    subtasks[3].sink_states.push(weir_core::Value::Integer(1));
+    let saved = super::sink_values_for_slots(&manifest, &plan.vertices[1].operators[1], 2);
+    assert_eq!(Vec::from_iter(saved.iter().map(|of| of.subtask.0)), [0, 1, 3]);
+}
+
 /// Restores a sink whose subtasks have a shared and a keyed table, and from the third on a target.
 fn divided((before, now): (u32, u32), divide: fn(&Division<'_>) -> Shares) -> RestoredState {
     let mut manifest = manifest(&plan(1, before), &[]);

@@ -18,6 +18,8 @@ use crate::options::{PROPERTIES, RECORD_BYTES_MAX, REQUEST_SIZE, USUAL_RECORD_BY
 use crate::{ids, jaas, java_properties};
 
 const PARTITIONER: &str = "sink.partitioner";
+/// The default of `slots`.
+const USUAL_SLOTS: i64 = 8;
 const PREFIX: Setting = setting("prefix", weir_connector_spec::Takes::Text, "").sql("key.fields-prefix");
 /// The map in `key_format`.
 const OF_KEYS: Kind = Kind::new(KEY_FORMAT, &[&[PREFIX]]);
@@ -136,6 +138,7 @@ impl TableRules for KafkaTables {
                 draft.put(batch, &["properties", "batch.size"], text(usual.to_string()));
             }
         }
+        set_slots(draft);
         if let Some(guarantee) = table.option("sink.delivery-guarantee") {
             let is_exact = guarantee == "exactly-once";
             draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
@@ -358,6 +361,15 @@ fn set_key_format(draft: &mut Draft<'_>, of_keys: Draft<'_>) {
 
 fn is_key_in_value(table: &SqlTable<'_>) -> bool {
     table.option("value.fields-include") != Some("EXCEPT_KEY")
+}
+
+/// A sink that is exactly once by default gets a slot for each subtask that its table asks for.
+fn set_slots(draft: &mut Draft<'_>) {
+    let subtasks = draft.table.option("sink.parallelism").and_then(|count| count.parse::<i64>().ok());
+    let has_guarantee = draft.table.option("sink.delivery-guarantee").is_some();
+    if let Some(count) = subtasks.filter(|count| *count > USUAL_SLOTS && !has_guarantee) {
+        draft.put("sink.parallelism", &["slots"], Value::Integer(count));
+    }
 }
 
 fn set_topics(draft: &mut Draft<'_>) -> Result<()> {

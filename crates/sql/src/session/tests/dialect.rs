@@ -33,6 +33,15 @@ fn login(module: &str, password: &str) -> String {
 }
 
 #[test]
+fn kafka_sink_has_a_slot_for_each_subtask_of_its_table() {
+    let script = topic("k", "'sink.parallelism' = '12'") + "INSERT INTO k SELECT * FROM k";
+    let steps = prepare(&mut Session::new(), &script).expect("it is right");
+    let Some(Step::Insert(prepared)) = steps.last() else { panic!("the last step is the job") };
+    let text = job_text(&prepared.job);
+    assert!(text.contains("slots: 12"), "{text}");
+}
+
+#[test]
 fn request_size_of_java_raises_the_longest_record() {
     let sizes = "'properties.max.request.size' = '7000000', 'properties.batch.size' = '2000000'";
     check(
