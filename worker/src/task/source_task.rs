@@ -63,6 +63,10 @@ pub struct TaskSource {
     pub(super) stopped_at: Option<Vec<SplitPosition>>,
     pace: SourcePace,
     cuts: LogCuts,
+    /// Whether bad records have come since the task looked for orders.
+    has_read_bad: bool,
+    /// Whether that look was left out.
+    defers_orders: bool,
 }
 
 impl TaskSource {
@@ -93,6 +97,8 @@ impl TaskSource {
             stopped_at: None,
             pace,
             cuts,
+            has_read_bad: false,
+            defers_orders: false,
         }
     }
 
@@ -165,6 +171,7 @@ pub async fn run(
             SourceEvent::Bad(bad) => {
                 tell_hold(runner, &source.stall).await?;
                 runner.chain.bad(0, bad)?;
+                source.has_read_bad = true;
             }
             SourceEvent::SplitFinished(split) => finished(runner, source, split)?,
             SourceEvent::EndOfInput => break SourceEnd::OfInput,
@@ -306,8 +313,13 @@ async fn obey_all(
     source: &mut TaskSource,
     orders: &mut mpsc::Receiver<TaskOrder>,
 ) -> Result<bool, TaskError> {
+    // Readers emit the bad records of a chunk before its rows. A barrier between them would make a quiet
+    // stream look mostly bad, so orders wait for one more event, if that is ready.
+    source.defers_orders = std::mem::take(&mut source.has_read_bad) && !source.defers_orders;
     let mut is_over = false;
-    while let Ok(order) = orders.try_recv() {
+    while !source.defers_orders
+        && let Ok(order) = orders.try_recv()
+    {
         is_over |= obey(runner, source, order).await?;
     }
     if let Some((barrier, after)) = source.cuts.due_trigger() {
