@@ -192,8 +192,7 @@ impl Attempts {
         let cancel = self.worker.lease.tasks();
         let checkpointing = self.checkpointing(&deployment, cancel.clone())?;
         let mut restores = read_restores(std::mem::take(&mut deployment.restores), checkpointing.as_ref())?;
-        let clock = self.worker.environment.clock.clone();
-        let mut wiring = ChannelWiring::new(&self.worker.id, &deployment, cancel.clone(), clock);
+        let mut wiring = ChannelWiring::new(&self.worker, &deployment, cancel.clone());
         let gates = deployment.for_each_task(|task| wiring.gate(task))?;
         let mut writers = deployment.for_each_task(|task| wiring.writers(task))?;
         let ChannelWiring { inbox, links, mut overtake_timers, .. } = wiring;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use weir_core::{Clock, WorkerId};
 use weir_graph::{Edge, JobPlan};
 
-use super::{Deployment, invalid};
+use super::{Deployment, Worker, invalid};
 use crate::channel::ChannelKey;
 use crate::error::TaskError;
 use crate::exchange::receiver::AttemptInbox;
@@ -34,16 +34,21 @@ pub(super) struct ChannelWiring<'a> {
 }
 
 impl<'a> ChannelWiring<'a> {
-    pub(super) fn new(
-        worker: &'a WorkerId,
-        deployment: &'a Deployment,
-        cancel: CancellationToken,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
+    pub(super) fn new(worker: &'a Worker, deployment: &'a Deployment, cancel: CancellationToken) -> Self {
+        let clock = worker.environment.clock.clone();
         let inbox = AttemptInbox::new(cancel);
         let edge_names = deployment.plan.edge_names().into_iter().map(Arc::from).collect();
         let (local, overtake_timers, links) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        ChannelWiring { worker, deployment, edge_names, local, overtake_timers, clock, links, inbox }
+        ChannelWiring {
+            worker: &worker.id,
+            deployment,
+            edge_names,
+            local,
+            overtake_timers,
+            clock,
+            links,
+            inbox,
+        }
     }
 
     fn location(&self, task: TaskKey) -> Result<&'a (WorkerId, String), TaskError> {
