@@ -68,7 +68,8 @@ fn replay_of_a_file_finds_a_fast_clock_by_its_modification_time_or_by_a_column()
         let script = format!(
             "CREATE TABLE reports (ms BIGINT, received BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3),
                WATERMARK FOR t AS t)
-               WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'json'{option});
+               WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'json',
+                 'scan.watermark.emit.strategy' = 'on-event'{option});
              SELECT 'counted ' || CAST(COUNT(*) AS STRING) AS n
                FROM TUMBLE(TABLE reports, DESCRIPTOR(t), INTERVAL '1' MINUTE)
                GROUP BY window_start, window_end"

@@ -43,6 +43,7 @@ fn unread_files_of_a_version_hold_the_watermark() {
                   GROUP BY window_start, window_end";
     let total = format!("SELECT 'counted ' || CAST(SUM(n) AS STRING) FROM ({counts})");
     for options in options(&catalog) {
+        let options = format!("{options}, 'scan.watermark.emit.strategy' = 'on-event'");
         let said = sql(&format!("{} {} {total}", table(&options), insert(0)));
         assert!(said.contains("counted 4"), "{said}");
         let said = sql(&(table(&format!("{options}, 'time-ordered' = 'true'")) + &total));
@@ -83,14 +84,14 @@ fn follower_in_a_parallel_job_makes_no_row_of_a_version_late() {
     let said = succeed(command(&["sql", "-p", "2", "-e", &(table(", 'mode' = 'streaming'") + first)]));
     assert!(said.contains("counted 80000"), "{said}");
 
-    // Behind an exchange the rows are late, and the job must not drop them.
+    // Behind an exchange the rows of a replay are late, and the job must not drop them.
     let detached = r#"
 name: detached
 parameters: {directory: null}
 operators:
   - {uid: t, kind: delta_source, parallelism: 1, table_path: "${directory}/t", schema: [ts TIMESTAMP(3)]}
-  - {uid: near, kind: watermark, input: t, parallelism: 1, column: ts, max_out_of_orderness: 0 s}
-  - {uid: times, kind: watermark, input: near, parallelism: 2, column: ts, max_out_of_orderness: 0 s}
+  - {uid: near, kind: watermark, input: t, parallelism: 1, column: ts, per_row: true}
+  - {uid: times, kind: watermark, input: near, parallelism: 2, column: ts, per_row: true}
   - {uid: counts, kind: window, input: times, window: {type: tumble, size: 1 min},
      aggregates: [count(*) AS n]}
   - {uid: out, kind: file_sink, input: counts, path: "${directory}/out", format: csv}

@@ -116,7 +116,8 @@ impl Tables {
             format!(
                 "CREATE TABLE {name} (k INT, v BIGINT, w INT, s STRING, ts TIMESTAMP(3),{key}\n  \
                  WATERMARK FOR ts AS ts - INTERVAL '{}' SECOND)\n  \
-                 WITH ('connector' = 'filesystem', 'path' = '/{name}', 'format' = '{format}');\n",
+                 WITH ('connector' = 'filesystem', 'path' = '/{name}', 'format' = '{format}',\n    \
+                 'scan.watermark.emit.strategy' = 'on-event');\n",
                 self.delays[table]
             )
         };

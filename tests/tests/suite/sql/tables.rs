@@ -612,7 +612,7 @@ fn correction_of_an_old_window_does_not_replace_the_newest_row_of_its_key() {
         INSERT INTO latest SELECT truck, MINUTE(window_start), COUNT(*)
         FROM TUMBLE(TABLE reports, DESCRIPTOR(t), INTERVAL '10' MINUTE)
         GROUP BY truck, window_start, window_end;";
-    succeed(sql(script, &[("path", &reports.display().to_string()), ("url", &server.url())]));
+    succeed(sql(script, &[("path", &reports.display().to_string()), ("url", &server.url()), REPLAY]));
     assert_eq!(server.command(&["HMGET", "latest:a", "began", "n"]), ["30", "1"]);
 }
 
