@@ -28,13 +28,16 @@ use crate::signature;
 
 /// Most files that are looked into. They are spread evenly over all, from the first to the last.
 const FILES_MAX: usize = 256;
-/// Most of them that are checked for being part of a Delta or Iceberg table.
-const LAKE_FILES_MAX: usize = 8;
+/// The same in a bucket, where each file costs a round trip.
+const BUCKET_FILES_MAX: usize = 32;
+/// Most of them that are checked for being part of a Delta or Iceberg table, and that are looked into after
+/// [`TEXT_BYTES_MAX`].
+const SPREAD_FILES_MAX: usize = 8;
 /// Bytes of text that are read at a time: more than the longest record has.
 const BLOCK_BYTES: usize = (1 << 20) + 1;
-/// Bytes of text after which only the first block of each further file is read, so that a statement on a huge
-/// input begins within seconds.
-const TEXT_BYTES_MAX: usize = 1 << 30;
+/// Bytes of text after which only the first blocks of a few further files are read. Every statement waits for
+/// this reading, also a `DESCRIBE` or a query with `LIMIT`.
+const TEXT_BYTES_MAX: usize = 32 << 20;
 
 /// The declaration of a table over files.
 #[derive(Clone, Debug)]
@@ -181,7 +184,9 @@ impl Sample {
         if splits.is_empty() {
             return Err(no_columns(path, "it has no files"));
         }
-        let (all, count) = (splits.len(), splits.len().min(FILES_MAX));
+        let is_remote = is_bucket(&weir_s3::address::canonical(path.to_owned()));
+        let most = if is_remote { BUCKET_FILES_MAX } else { FILES_MAX };
+        let (all, count) = (splits.len(), splits.len().min(most));
         let chosen = (0..count).map(|index| &splits[index * (all - 1) / (count - 1).max(1)].description);
         let files = chosen.map(FilePiece::of_value).collect::<Result<Vec<_>, _>>().map_err(in_words)?;
         match files.iter().find(|file| !is_bucket(&file.path) && !Path::new(&file.path).is_file()) {
@@ -197,10 +202,25 @@ impl Sample {
         }
     }
 
+    /// The distance between the files of a spread of at most [`SPREAD_FILES_MAX`].
+    fn spread_step(&self) -> usize {
+        self.files.len().div_ceil(SPREAD_FILES_MAX).max(1)
+    }
+
+    /// The files whose text is read: each until the limit on all text, then a spread that ends with the last.
+    fn text_files(&self) -> impl Iterator<Item = &FilePiece> {
+        self.files.iter().enumerate().filter_map(move |(index, file)| {
+            let files_after = self.files.len() - 1 - index;
+            let is_read = self.bytes_left.get() > 0 || files_after.is_multiple_of(self.spread_step());
+            self.is_partial.set(self.is_partial.get() || !is_read);
+            is_read.then_some(file)
+        })
+    }
+
     /// A table that some of the files are of, unless the path names a single one.
     fn lake_table(&self, path: &str) -> Option<(LakeFormat, &Path)> {
         let top = split_pattern(&weir_s3::address::canonical(path.to_owned())).0;
-        let spread = self.files.iter().step_by(self.files.len().div_ceil(LAKE_FILES_MAX).max(1));
+        let spread = self.files.iter().step_by(self.spread_step());
         let files = spread.filter(|file| format_by_name(file) == Some("parquet"));
         let mut files = files.map(|file| Path::new(&file.path)).filter(|file| *file != top);
         files.find_map(|file| table_of(file, &top, &self.settings.storage))
@@ -282,7 +302,7 @@ impl Sample {
 
     fn of_json(&self) -> Result<(Vec<Column>, TextColumns), String> {
         let mut found = JsonColumns::default();
-        for file in &self.files {
+        for file in self.text_files() {
             found.begin_file(&file.path);
             self.read_records(file, |block, is_last| found.add_block(block, is_last))?;
         }
@@ -291,7 +311,7 @@ impl Sample {
 
     fn of_csv(&self) -> Result<(Option<CsvColumns>, Vec<CsvSample>), String> {
         let mut excerpts = CsvExcerpts::default();
-        for file in &self.files {
+        for file in self.text_files() {
             let mut has_returns = None;
             self.read_records(file, |block, is_last| {
                 let find = || csv::has_return_line_ends(block, CsvSyntax::default(), true);
@@ -538,6 +558,23 @@ mod tests {
         let lines = format!("{{\"a\":1,\"s\":\"{filler}\"}}\n").repeat(1_200);
         let json = format!("{lines}{{\"a\":0.5,\"late\":true}}");
         assert_eq!(each("a.json", &[&json]), "a DOUBLE, s STRING, late BOOLEAN\n");
+    }
+
+    #[test]
+    fn only_a_spread_of_files_is_read_after_the_limit_on_text() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for number in 10..34 {
+            let file = directory.path().join(format!("{number}.json"));
+            std::fs::write(file, format!("{{\"f{number}\":1}}\n")).expect("writes");
+        }
+        for (limit, count, is_partial) in [(TEXT_BYTES_MAX, 24, false), (1, 9, true)] {
+            let sample = Sample::of(&directory.path().display().to_string(), &BTreeMap::new());
+            let sample = sample.expect("it has files");
+            sample.bytes_left.set(limit);
+            let (columns, _) = sample.of_json().expect("it has columns");
+            assert_eq!((columns.len(), sample.is_partial.get()), (count, is_partial));
+            assert_eq!(columns[count - 1].name, "f33");
+        }
     }
 
     #[test]
