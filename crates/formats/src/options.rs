@@ -31,7 +31,7 @@ pub const CONVERT: &[Setting] = &[
         "convert",
         Choice(&["none", "text", "flink", "flink_or_null"]),
         "Sources: `flink_or_null` reads a value that does not fit as null. SQL sets `flink` for its rules \
-         of CSV and dates. `none` and `text` have no effect.",
+         of CSV and dates. In SQL, `none` and `text` choose the rules of job files, which refuse these two.",
     )
     .or("none"),
     COLUMN_ZONES,

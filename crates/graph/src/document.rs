@@ -192,6 +192,14 @@ fn read_operator(index: usize, operator: &Value, problems: &mut Vec<Problem>) ->
             .map(|(k, v)| (k.clone(), v.clone()))
             .collect(),
     };
+    // Sources still take these values, which stored jobs and the tables of paths in SQL have.
+    let convert = fields.get("convert").and_then(Value::as_text).map(str::to_ascii_lowercase);
+    if read.kind.ends_with("_source") && matches!(convert.as_deref(), Some("none" | "text")) {
+        settings.problem(
+            "convert",
+            "a value of another type is converted if it keeps its meaning: remove the setting",
+        );
+    }
     fields.keys().for_each(|name| settings.allow(name));
     problems.extend(settings.finish().into_iter().map(|problem| match problem.operator.as_str() {
         "" => Problem { field: format!("{path}.{}", problem.field), ..problem },

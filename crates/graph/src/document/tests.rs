@@ -95,6 +95,18 @@ fn secrets_stay_references_where_connectors_look_them_up() {
 }
 
 #[test]
+fn source_that_asks_for_no_conversion_is_refused() {
+    let problems = |setting: &str| {
+        let text = format!("name: a\noperators:\n  - {{uid: in, kind: file_source{setting}}}\n");
+        let problems = read(&text, &BTreeMap::new(), "job.yaml").err().unwrap_or_default();
+        Vec::from_iter(problems.into_iter().map(|problem| problem.field))
+    };
+    assert_eq!(problems(", convert: none"), ["convert"]);
+    assert_eq!(problems(", convert: text"), ["convert"]);
+    assert!(problems(", convert: flink_or_null").is_empty() && problems("").is_empty());
+}
+
+#[test]
 fn all_problems_are_reported_at_once() {
     check(
         r#"
