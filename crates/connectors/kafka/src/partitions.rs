@@ -162,9 +162,10 @@ pub fn list_with(
 }
 
 /// Partitions that are not among the `known` ones. They are read from their first record, whatever the source
-/// does at its start. A topic that was created again is a new one.
+/// does at its start. A topic that was created again is a new one. A missing topic has none: its readers
+/// judge that, since brokers that start do not know all topics, and `lost_records` may allow it.
 ///
-/// **Errors**: as [`list`].
+/// **Errors**: the brokers do not answer, or refuse.
 pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>> {
     let mut schema_versions = SchemaVersions::new();
     let known = known.iter().map(|value| {
@@ -177,7 +178,7 @@ pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>
     });
     let known: BTreeSet<(String, i32, Option<String>)> = known.collect::<Result<_>>()?;
     let (mut new, ids) = ask(settings, |client| {
-        let found = find(client, settings)?;
+        let (found, _missing) = find_existing(client, settings)?;
         let ids = if found.is_empty() { BTreeMap::new() } else { topic_ids(client, &found)? };
         Ok((found, ids))
     })?;
@@ -282,12 +283,20 @@ fn wait_for_open_transactions(
 
 /// The partitions of all topics that the settings name.
 pub fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Vec<(String, i32)>> {
+    let (found, missing) = find_existing(client, settings)?;
+    missing.map_or(Ok(found), Err)
+}
+
+/// The partitions of the topics that exist, and the error for the first topic that does not.
+type Existing = (Vec<(String, i32)>, Option<OperatorError>);
+
+fn find_existing(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Existing> {
     let has_pattern = settings.topics.iter().any(|topic| is_pattern(topic));
     let wanted: Vec<Option<&str>> = match has_pattern {
         true => vec![None],
         false => settings.topics.iter().map(|topic| Some(topic.as_str())).collect(),
     };
-    let (mut found, mut names) = (BTreeSet::new(), Vec::new());
+    let (mut found, mut names, mut unknown) = (BTreeSet::new(), Vec::new(), None);
     for topic in wanted {
         let metadata = client.fetch_metadata(topic, TIMEOUT);
         let metadata = metadata.map_err(|error| explained(client, "list the partitions of topics", error))?;
@@ -297,7 +306,11 @@ pub fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<
             match error {
                 Some(error) if is_taken && error != RDKafkaErrorCode::LeaderNotAvailable => {
                     let what = format!("read the topic '{}'", topic.name());
-                    return Err(failed(&what, KafkaError::MetadataFetch(error)));
+                    let error = failed(&what, KafkaError::MetadataFetch(error));
+                    if error.code != TOPIC {
+                        return Err(error);
+                    }
+                    unknown = unknown.or(Some(error));
                 }
                 _ if is_taken => {
                     let partitions = topic.partitions().iter();
@@ -312,9 +325,10 @@ pub fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<
     if let Some(missing) = settings.topics.iter().find(|topic| !is_found(topic)) {
         let near = nearest(missing, names.iter().map(String::as_str));
         let near = near.map_or(String::new(), |near| format!("; did you mean '{near}'?"));
-        return Err(OperatorError::user(TOPIC, format!("there is no topic '{missing}'{near}")));
+        unknown =
+            unknown.or(Some(OperatorError::user(TOPIC, format!("there is no topic '{missing}'{near}"))));
     }
-    Ok(found.into_iter().collect())
+    Ok((found.into_iter().collect(), unknown))
 }
 
 /// The ids of the topics of these partitions, as far as the brokers have them.

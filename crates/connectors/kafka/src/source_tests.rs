@@ -245,6 +245,12 @@ fn partitions_found_while_running_are_read_from_their_beginning() {
         reader.add_splits(found.into_iter().map(split).collect()).expect("they are new");
         let SourceEvent::Batch(batch) = reader.next().await.expect("reads") else { panic!("rows") };
         assert_eq!(lines(&batch.records), ["0,", "1,", "2,"]);
+
+        for topics in [["missing", "b-2"], ["missing", "b-*"]] {
+            let map = source(&broker, "a", &[("topic", Value::List(topics.map(Value::from).into()))]);
+            let found = KafkaSource.configured(&map).discover(Vec::new()).await.expect("it answers");
+            assert_eq!(found.len(), 1, "a missing topic hides no other: {topics:?}");
+        }
     });
 }
 
