@@ -275,8 +275,6 @@ impl Master {
             return;
         }
         if let Some((uid, failure)) = unknown.last().filter(|_| self.discover_missed(MISSED_PAUSE)) {
-            // The job has its slots, so their timeout does not apply.
-            self.deadline = None;
             let awaited = format!("needs the splits of source '{uid}': {}", failure.reason);
             let before = std::mem::replace(&mut self.record.lock().source_awaited, awaited.clone());
             if before.is_empty() {

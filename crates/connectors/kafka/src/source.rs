@@ -82,9 +82,7 @@ impl Source for SourceSettings {
         if let Some(round) = &self.round {
             return round.discover(&known);
         }
-        let found = blocking(move || discover(&self, &known)).await;
-        // Waiting corrects no password, certificate or right, so a restart does not wait for that.
-        found.map_err(|error| if error.code == super::client::REFUSED { error.permanent() } else { error })
+        blocking(move || discover(&self, &known)).await
     }
 
     fn check_restore(&self, descriptions: &[Value]) -> Result<()> {
