@@ -1,5 +1,10 @@
 //! Finds state that fits the new plan, but is not what that plan would have computed from the start (pure).
 
+use std::collections::BTreeMap;
+
+use weir_connector_spec::time_zone::COLUMN_ZONES;
+use weir_core::Value;
+
 use super::lineage::{Lineage, Step};
 use super::verdict::LOCATING;
 use crate::descriptor::OperatorKind;
@@ -15,6 +20,13 @@ pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>, new: &Lineage<'_>) ->
         return Some(format!("it is new, and would lack the records that '{source}' has read"));
     };
     let moved = |uid: &String| {
+        let (was, is) = (old.step(uid)?.operator, new.step(uid)?.operator);
+        let is_read = |name: &str| [was, is].iter().all(|of| of.output.field_with_name(name).is_ok());
+        if let Some(path) = changed_zone(&was.settings, &is.settings, is_read) {
+            return Some(format!(
+                "it has rows for which '{uid}' read '{path}' in another zone, if its texts have no offset"
+            ));
+        }
         let name = changed_location(old.step(uid)?, new.step(uid)?)?;
         Some(format!("it has rows from before the '{name}' of '{uid}' was changed"))
     };
@@ -35,6 +47,21 @@ pub(super) fn changed_location(before: &Step<'_>, source: &Step<'_>) -> Option<&
     let is_locating = |name: &&str| *name != "topic" || source.operator.kind != "mqtt_source";
     let names = LOCATING.into_iter().chain(["table_path", "topic_regex"]);
     names.filter(is_locating).find(|name| was.get(*name) != is.get(*name))
+}
+
+/// The path of a timestamp whose texts without an offset a source reads in another zone than before.
+/// `is_read` says whether both versions of the source have a column.
+fn changed_zone(
+    was: &BTreeMap<String, Value>,
+    is: &BTreeMap<String, Value>,
+    is_read: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let [was, is] = [was, is].map(|settings| match settings.get(COLUMN_ZONES.name) {
+        Some(Value::Map(zones)) => zones.clone(),
+        _ => BTreeMap::new(),
+    });
+    let mut changed = was.keys().chain(is.keys()).filter(|path| was.get(*path) != is.get(*path));
+    changed.find(|path| is_read(path) || path.split('.').next().is_some_and(&is_read)).cloned()
 }
 
 /// What it keeps only serves to pass later rows on. The steps behind it are judged by themselves.
@@ -65,4 +92,19 @@ fn changed_input(before: &Step<'_>, step: &Step<'_>, side: usize) -> Option<Stri
             None => None,
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_is_changed_only_for_a_column_that_was_read() {
+        let zones = Value::from([("paid.at", Value::from("Europe/Berlin"))]);
+        let (utc, local) = (BTreeMap::new(), BTreeMap::from([(COLUMN_ZONES.name.to_owned(), zones)]));
+        assert_eq!(changed_zone(&utc, &local, |name| name == "paid").as_deref(), Some("paid.at"));
+        assert_eq!(changed_zone(&local, &utc, |name| name == "paid").as_deref(), Some("paid.at"));
+        assert_eq!(changed_zone(&local, &local, |name| name == "paid"), None);
+        assert_eq!(changed_zone(&utc, &local, |name| name == "id"), None);
+    }
 }
