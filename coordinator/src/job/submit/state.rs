@@ -45,6 +45,8 @@ pub(crate) struct Judgement {
     pub(crate) problems: Vec<Problem>,
     /// Whether its state is to come from a build that has risks of its own.
     pub(crate) has_risky_build: bool,
+    /// The keyed sinks from which that build deletes all rows that the query does not give.
+    pub(crate) deleting_sinks: Vec<String>,
     /// Whether a watermark has run away, and is rewound.
     pub(crate) is_rewound: bool,
 }

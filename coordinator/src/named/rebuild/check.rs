@@ -68,6 +68,8 @@ pub(crate) async fn examine_build(
             }
         }
     }
+    let deleting = design.keyed.iter().filter(|sink| !design.keeps_rows(sink, &context.registry));
+    succession.judgement.deleting_sinks = deleting.map(|sink| sink.uid.clone()).collect();
     succession.judgement.has_risky_build = !findings.risks.is_empty();
     succession.judgement.risks.extend(findings.risks);
     succession.one_way = match build.order.kind() {

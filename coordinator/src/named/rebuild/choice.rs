@@ -9,7 +9,7 @@ use crate::job::master::CoordinatorContext;
 use crate::job::submit::{owner_of, whole_job};
 use crate::named::connectors::check_connectors;
 use crate::named::stand_ins::keyed_sinks;
-use crate::named::succession::{Rejection, Succession, examine_revision};
+use crate::named::succession::{Rejection, Succession, about, examine_revision};
 use crate::named_book::{Application, Book, BuildOrder, Revision};
 
 const REBUILT: &str = "the state is rebuilt, so that the query also holds for earlier rows";
@@ -35,7 +35,7 @@ pub(crate) async fn choose_succession(
         _ => Some(async { Box::pin(refuse_outdated(plain().await?, revision, context)).await }.await),
     };
     let is_unfit = |verdict: &v1::StateVerdict| verdict.fate() == StateFate::Refused;
-    let rejection = match judged {
+    let mut rejection = match judged {
         Some(Err(rejection)) if rejection.is_outdated || rejection.verdicts.iter().any(is_unfit) => rejection,
         // The order of a resource stays in it, and so holds only where the state does not suffice.
         Some(outcome) => return outcome,
@@ -53,15 +53,25 @@ pub(crate) async fn choose_succession(
         return Err(rejection);
     }
     let order = BuildOrder { keep_rows: applied.keep_rows.clone(), ..BuildOrder::default() };
-    match build(order.clone()).await {
-        // A rebuild with a risk, such as a function that is called again, is for the user to order.
-        Ok(Some(mut succession)) if !succession.judgement.has_risky_build => {
-            succession.judgement.risks.extend(whole_job("", REBUILT.to_owned()));
-            applied.build = Some(order);
-            Ok(succession)
-        }
-        _ => Err(rejection),
+    let Ok(Some(mut succession)) = build(order.clone()).await else { return Err(rejection) };
+    let judgement = &mut succession.judgement;
+    // A rebuild with a risk, such as a function that is called again, is for the user to order.
+    if judgement.has_risky_build || !judgement.deleting_sinks.is_empty() {
+        rejection.problems.extend(judgement.deleting_sinks.iter().map(|uid| may_have_other_rows(uid)));
+        return Err(rejection);
     }
+    judgement.risks.extend(whole_job("", REBUILT.to_owned()));
+    applied.build = Some(order);
+    Ok(succession)
+}
+
+/// Nothing in a keyed sink tells who has written a row, so only a user may have rows deleted there.
+fn may_have_other_rows(uid: &str) -> Problem {
+    let reason = format!(
+        "--rebuild deletes all its rows that the query does not give, also those of other programs: to keep \
+         them, add --keep-rows {uid}"
+    );
+    about(uid, reason)
 }
 
 /// Refuses state that fits, but is that of another query. A user who gives up state has chosen to go on

@@ -356,6 +356,7 @@ impl NamedJobs {
         revision.shown.number = book.next_number();
         let step_risks =
             keep_steps_if_asked(&book, &revision, applied.build.is_some(), graph, context).await?;
+        let ordered = applied.build.clone();
         let mut succession = Box::pin(choose_succession(&book, applied, &revision, graph, context)).await?;
         let plan = &succession.job.plan;
         if plan.options.checkpoints.interval.is_none() {
@@ -368,6 +369,8 @@ impl NamedJobs {
             return Err(Rejection::of(format!("'{}' replaces rows when its input ends: {cure}", sink.uid)));
         }
         if let Some(fixed) = with_settings_at_submission(&succession.job, graph, &context.listing()).await? {
+            // A sink may have become keyed, so a build that was only chosen must be chosen again.
+            applied.build = ordered;
             succession = Box::pin(choose_succession(&book, applied, &revision, &fixed, context)).await?;
             *graph = fixed;
         }

@@ -158,7 +158,7 @@ fn mean_beside_an_old_sum_has_all_rows_after_a_rebuild() {
     let site = sums(&broker, &[]);
     let with_mean = [("total INT)", "total INT, mean INT)"), ("SUM(amount)", "SUM(amount), AVG(amount)")];
     refuses(site.apply(&with_mean, &[FROM_NOW_ON]), "may have counted different rows; pass --rebuild");
-    says(site.apply(&with_mean, &[]), "Revision 2 runs");
+    says(site.apply(&with_mean, &REBUILD), "Revision 2 runs");
     produce(&broker, 20..40);
     let mean = |shop| (shop..40).step_by(5).map(amount).sum::<usize>() / 8;
     let means = (0..5).map(|shop| (format!("{{\"k\":{shop}}}"), vec![Json::from(mean(shop))]));
@@ -167,10 +167,25 @@ fn mean_beside_an_old_sum_has_all_rows_after_a_rebuild() {
 }
 
 #[test]
-fn changed_filter_is_rebuilt_unasked_or_refused_once_records_have_expired() {
+fn plain_apply_deletes_no_rows_of_another_program() {
     let broker = broker(&["in", "totals"]);
     let site = sums(&broker, &[]);
-    says(site.apply(&[("amount >= 0", "shop < 2")], &[]), "Revision 2 runs");
+    broker.produce("totals", &[(0, r#"{"k":9}"#, Some(r#"{"k":9,"total":1}"#))]);
+    let refusal = site.apply(&[("amount >= 0", "shop < 2")], &[]).unwrap_err();
+    for flag in ["--rebuild", "--keep-rows totals-kafka_sink", FROM_NOW_ON] {
+        assert!(refusal.contains(flag), "{refusal}");
+    }
+    // A rebuild that deletes nothing needs no order.
+    says(site.apply(&DOUBLED, &KEEP_ROWS[1..]), "Revision 2 runs");
+    let foreign = BTreeMap::from([(r#"{"k":9}"#.to_owned(), vec![Json::from(1)])]);
+    has_rows(&broker, "totals", &[totals("k", 20, 2), foreign]);
+}
+
+#[test]
+fn changed_filter_is_rebuilt_or_holds_from_now_on_once_records_have_expired() {
+    let broker = broker(&["in", "totals"]);
+    let site = sums(&broker, &[]);
+    says(site.apply(&[("amount >= 0", "shop < 2")], &REBUILD), "Revision 2 runs");
     has_sums(&broker, 0..20, |id| (id % 5 < 2).then(|| amount(id)));
 
     tokio::runtime::Runtime::new().unwrap().block_on(broker.delete_records("in", 0, 3));
@@ -185,7 +200,9 @@ fn state_from_another_topic_is_rebuilt_or_goes_on_with_the_named_topic_alone() {
     let broker = broker(&["in", "live", "totals"]);
     let site = sums(&broker, &[]);
     broker.produce("live", &[(0, "", Some("0,0,7"))]);
-    says(site.apply(&[("'in'", "'live'")], &[]), "Revision 2 runs");
+    let live = [("'in'", "'live'")];
+    refuses(site.apply(&live, &[]), "it has rows from before the 'topic'");
+    says(site.apply(&live, &REBUILD), "Revision 2 runs");
     has_sums(&broker, 0..1, |_| Some(7));
 
     says(site.apply(&[], &[FROM_NOW_ON]), "Revision 3 runs");
