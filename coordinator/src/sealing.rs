@@ -10,7 +10,7 @@ use weir_core::{Problem, Value};
 use weir_graph::call::FUNCTION;
 use weir_graph::call::aggregate::FUNCTIONS;
 use weir_graph::limits::GRAPH_BYTES_MAX;
-use weir_graph::python_process::PYTHON_PROCESS;
+use weir_graph::python_process::{KEY_VERSIONS, PYTHON_PROCESS};
 use weir_proto::{convert, v1};
 
 use crate::error::CoordinatorError;
@@ -172,6 +172,10 @@ fn is_other_stage(old: &v1::Operator, present: &v1::Operator) -> bool {
     let without_payload = |operator: &v1::Operator| {
         let mut operator = operator.clone();
         crate::wire::blank_payload(&mut operator);
+        // They describe the key function of the stage before it, and the stages of 0.3 have none.
+        rewrite(&mut operator, &mut |text| {
+            text.rsplit_once(KEY_VERSIONS).map_or(text, |(steps, _)| steps).to_owned()
+        });
         (operator.inputs, operator.settings)
     };
     is_stage(old) && without_payload(old) != without_payload(present)
@@ -433,7 +437,11 @@ mod tests {
     #[test]
     fn restored_stage_takes_only_code_with_its_own_steps() {
         let saved = stage("map", "${env:WEIR_SEALED_01}", true);
-        for (outline, expected) in [("map", "${env:WEIR_SEALED_02}"), ("map, key", "${env:WEIR_SEALED_}")] {
+        for (outline, expected) in [
+            ("map", "${env:WEIR_SEALED_02}"),
+            ("map; key versions: v1", "${env:WEIR_SEALED_02}"),
+            ("map, key", "${env:WEIR_SEALED_}"),
+        ] {
             let mut restored = saved.clone();
             replace_restored(&mut restored, &stage(outline, "${env:WEIR_SEALED_02}", true).operators);
             assert_eq!(restored, stage("map", expected, true));

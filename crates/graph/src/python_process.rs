@@ -20,7 +20,7 @@ pub const BROADCAST_INPUT: usize = 1;
 pub const TIME_COLUMN: &str = "_time";
 
 /// What the versions of a key selector follow in the `outline` of a function.
-const KEY_VERSIONS: &str = "; key versions: ";
+pub const KEY_VERSIONS: &str = "; key versions: ";
 
 /// Settings of `python_process`.
 #[derive(Clone, Debug, PartialEq)]
