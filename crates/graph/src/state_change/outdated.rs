@@ -19,6 +19,9 @@ pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>, new: &Lineage<'_>) ->
         let source = sources.find(|uid| old.step(uid).is_some())?;
         return Some(format!("it is new, and would lack the records that '{source}' has read"));
     };
+    if let Some(name) = changed_location(before, step).filter(|_| step.kind == OperatorKind::Sink) {
+        return Some(format!("its '{name}' has changed, and the new place would lack the earlier rows"));
+    }
     let moved = |uid: &String| {
         let (was, is) = (old.step(uid)?.operator, new.step(uid)?.operator);
         let is_read = |name: &str| [was, is].iter().all(|of| of.output.field_with_name(name).is_ok());
@@ -40,12 +43,12 @@ pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>, new: &Lineage<'_>) ->
     (0..step.inputs.len().min(before.inputs.len())).find_map(|side| changed_input(before, step, side))
 }
 
-/// A setting by which a source may read other data than before.
-pub(super) fn changed_location(before: &Step<'_>, source: &Step<'_>) -> Option<&'static str> {
-    let (was, is) = (&before.operator.settings, &source.operator.settings);
+/// A setting by which a source or sink may have other data than before.
+pub(super) fn changed_location(before: &Step<'_>, step: &Step<'_>) -> Option<&'static str> {
+    let (was, is) = (&before.operator.settings, &step.operator.settings);
     // A session of MQTT follows its topics, and a new uid would lose the messages that wait in it.
-    let is_locating = |name: &&str| *name != "topic" || source.operator.kind != "mqtt_source";
-    let names = LOCATING.into_iter().chain(["table_path", "topic_regex"]);
+    let is_locating = |name: &&str| *name != "topic" || step.operator.kind != "mqtt_source";
+    let names = LOCATING.into_iter().chain(["table_path", "topic_regex", "index"]);
     names.filter(is_locating).find(|name| was.get(*name) != is.get(*name))
 }
 

@@ -182,6 +182,14 @@ fn plain_apply_deletes_no_rows_of_another_program() {
 }
 
 #[test]
+fn keyed_sink_gets_the_earlier_rows_at_a_new_place() {
+    let broker = broker(&["in", "totals", "moved"]);
+    let site = sums(&broker, &[]);
+    says(site.apply(&[("'totals'", "'moved'")], &[]), "Revision 2 runs");
+    has_rows(&broker, "moved", &[totals("k", 20, 1)]);
+}
+
+#[test]
 fn changed_filter_is_rebuilt_or_holds_from_now_on_once_records_have_expired() {
     let broker = broker(&["in", "totals"]);
     let site = sums(&broker, &[]);
