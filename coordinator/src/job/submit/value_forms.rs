@@ -14,7 +14,7 @@ use weir_proto::{convert, v1};
 use super::migrate::KEYS_OF_SINKS;
 
 /// The kinds of steps whose state has no values.
-const PASSING_KINDS: [&str; 4] = ["filter", "lookup", "project", "union"];
+const PASSING_KINDS: [&str; 5] = ["filter", "lookup", "project", "union", "watermark"];
 
 type Table = BTreeMap<String, Value>;
 
@@ -105,6 +105,10 @@ pub(super) fn stored(mut graph: v1::JobGraph, connectors: &Connectors) -> v1::Jo
 /// Gives a graph the marks of the one whose state it restores. A finished scan does not look at its table
 /// again, so a new table, whose values may meet those of the scan, gets a mark too.
 pub(super) fn keep_marks(graph: &mut v1::JobGraph, earlier: &v1::JobGraph, connectors: &Connectors) {
+    if !earlier.operators.iter().any(|operator| remembers_values(operator, connectors)) {
+        // It passes on no `keep` either, which its user could not remove then.
+        return;
+    }
     let earlier = stored(earlier.clone(), connectors);
     let has_marked_scan = earlier.operators.iter().any(|operator| {
         operator.kind == "jdbc_source"
@@ -170,7 +174,18 @@ mod tests {
         let (connectors, counting) = (connectors(), job(&["jdbc_source", "lookup", "aggregate"]));
         assert_eq!(marks(&stored(counting.clone(), &connectors)), [true, true]);
         assert_eq!(marks(&stored(submitted(counting, &connectors), &connectors)), [false, false]);
-        assert_eq!(marks(&stored(job(&["jdbc_source", "lookup", "filter"]), &connectors)), [false, false]);
+        let passing = job(&["jdbc_source", "watermark", "lookup", "filter"]);
+        assert_eq!(marks(&stored(passing, &connectors)), [false, false]);
+    }
+
+    #[test]
+    fn job_that_remembers_no_values_can_give_up_its_padding() {
+        let (connectors, mut earlier) = (connectors(), job(&["lookup", "filter"]));
+        let new = submitted(earlier.clone(), &connectors);
+        change_tables(&mut earlier, &connectors, |_, _, table| add(&("char_padding", "keep".into()), table));
+        let mut graph = new.clone();
+        keep_marks(&mut graph, &earlier, &connectors);
+        assert_eq!(graph, new);
     }
 
     #[test]
