@@ -33,12 +33,26 @@ pub async fn transactions_before(session: &mut Session<'_>, time_unix_ms: u64) -
     let mut log = Log::open(Session::open(settings).await?, &done, Until::ItsEnd).await?;
     while !done.includes(&end) {
         let entry = log.next().await?;
-        if matches!(entry, Entry::Begin { commit_us, .. } if commit_us / 1000 >= time_unix_ms) {
+        if begins_since(&entry, time_unix_ms)? {
             break;
         }
         entry.end().into_iter().for_each(|gtid| done.add(gtid));
     }
     Ok(done)
+}
+
+/// Whether an entry begins a transaction that was committed at a time or later.
+///
+/// **Errors**: it has no time, as on a replica of MySQL 5.7.
+fn begins_since(entry: &Entry, time_unix_ms: u64) -> Result<bool> {
+    match entry {
+        Entry::Begin { commit_us: 0, .. } => Err(not_ready(
+            "the log has transactions without the time of their commit",
+            "start with 'specific-offset', 'earliest-offset' or 'initial'",
+        )),
+        Entry::Begin { commit_us, .. } => Ok(commit_us / 1000 >= time_unix_ms),
+        _ => Ok(false),
+    }
 }
 
 /// The start of the last file that was created before this second.
@@ -64,5 +78,17 @@ async fn created_unix_s(settings: &SourceSettings, file: &Place) -> Result<u64> 
     match log.next().await? {
         Entry::File(file) => Ok(file.exists_unix_s),
         _ => Err(unreachable(format!("{} does not say when it created {}", settings.server, file.file()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transaction_without_a_time_is_not_taken_for_an_earlier_one() {
+        let gtid = Place::new("server", "log.000001", FILE_START).expect("a place").name();
+        let since = |commit_us| begins_since(&Entry::Begin { gtid: gtid.clone(), commit_us }, 2).ok();
+        assert_eq!([0, 1999, 2000].map(since), [None, Some(false), Some(true)]);
     }
 }
