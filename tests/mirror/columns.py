@@ -80,7 +80,7 @@ OTHERS = {
     "finite": Column("float8", "DOUBLE", "DOUBLE", double),
     "special": Column("float8", "DOUBLE", "", either(double, "NaN", "Infinity", "-Infinity", "5e-324")),
     "toasted": Column("text", "STRING", "MEDIUMTEXT", text(6000)),
-    "padded": Column("char(6)", "STRING", "VARCHAR(6)", text(6)),
+    "padded": Column("char(6)", "STRING", "VARCHAR(6)", text(6), postgres="text", expected="{}::text"),
     "octets": Column("bytea", "BYTES", "BLOB", lambda random: "\\x" + random.randbytes(random.randrange(40)).hex()),
     "token": Column("uuid", "STRING", "CHAR(36)", lambda random: str(uuid.UUID(bytes=random.randbytes(16)))),
     "document": Column("jsonb", "STRING", "TEXT", lambda random: json.dumps({"a": [text(9)(random), None, 1.5]})),
