@@ -94,7 +94,7 @@ config:
   execution.checkpointing.dir: "${checkpoints}"
 operators:
   - {uid: in, kind: kafka_source, brokers: "${brokers}", topic: in, schema: [n INT]}
-  - {uid: out, kind: kafka_sink, input: in, brokers: "${brokers}", topic: out, slots: 2}
+  - {uid: out, kind: kafka_sink, input: in, brokers: "${brokers}", topic: out, slots: 2, delivery: exactly_once}
 "#;
 
 #[test]

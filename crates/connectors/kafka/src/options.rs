@@ -76,7 +76,7 @@ const WRITING: &[Setting] = &[
     setting(
         "delivery",
         Choice(&["exactly_once", "at_least_once"]),
-        "The guarantee. A job without checkpoints or `slots` defaults to `at_least_once`.",
+        "The guarantee. A job without checkpoints defaults to `at_least_once`.",
     )
     .or("exactly_once"),
     setting("timestamp", Text, "The column with the record's timestamp. Null means the time of arrival."),

@@ -9,7 +9,7 @@
 //! | `key` | columns of the key: one as its text, several as a JSON object | no key |
 //! | `timestamp`, `partition` | columns with the time and the partition of the record | when its row came; by the key |
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
-//! | `delivery` | `exactly_once` or `at_least_once` | the first, with checkpoints or `slots` |
+//! | `delivery` | `exactly_once` or `at_least_once` | the first, with checkpoints |
 //! | `upsert` | whether rows are updated: a row that is gone becomes a record without value | false |
 //! | `key_format`, `not_in_value` | see `docs/connectors/kafka.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
@@ -60,11 +60,9 @@ impl SinkFactory for KafkaSink {
         CommitRules { markers_expire: true, restarts_by_subtask: true, ..CommitRules::default() }
     }
 
-    /// Exactly once, nothing would be seen before the job ends. Who names `slots` has asked for that.
+    /// Exactly once, nothing would be seen before the job ends.
     fn add_defaults_without_checkpoints(&self, settings: &mut SettingsMap) {
-        if !settings.contains_key("slots") {
-            default_to_at_least_once(settings);
-        }
+        default_to_at_least_once(settings);
     }
 }
 

@@ -293,6 +293,13 @@ fn sink_that_had_more_subtasks_than_it_has_slots_is_told_its_cures() {
     check(("delivery", "at_least_once".into())).expect("none needs one");
 }
 
+#[test]
+fn slots_make_no_job_without_checkpoints_withhold_its_output() {
+    let mut map = BTreeMap::from([("slots".to_owned(), Value::Integer(12))]);
+    weir_connector_api::SinkFactory::add_defaults_without_checkpoints(&KafkaSink, &mut map);
+    assert_eq!(map.get("delivery").and_then(Value::as_text), Some("at_least_once"));
+}
+
 async fn preflight(broker: &KafkaBroker, topic: &str, more: &[(&str, Value)]) -> Result<Vec<String>> {
     KafkaSink.configured(&settings(broker, topic, more)).preflight(&arrow_schema::Schema::empty()).await
 }
