@@ -35,7 +35,7 @@ impl SinkDelivery {
 
     /// Whether its output shows only after a commit.
     pub(super) fn waits_for_checkpoints(&self) -> bool {
-        self.rules.has_hidden_output || self.writes_ahead
+        self.rules.has_hidden_output || self.rules.adds_versions || self.writes_ahead
     }
 
     /// Whether the output of this one among a job's `sinks` is worth a checkpoint each second. New files
@@ -66,5 +66,7 @@ mod tests {
         assert!(!SinkDelivery::hastens_checkpoints(&sinks, "files"));
         sinks.push(sink("table", CommitRules { adds_versions: true, ..usual }, false));
         assert!(!SinkDelivery::hastens_checkpoints(&sinks, "topic"));
+        assert!(sinks.iter().all(SinkDelivery::waits_for_checkpoints));
+        assert!(!sink("print", usual, false).waits_for_checkpoints());
     }
 }

@@ -1,6 +1,7 @@
 //! What SQL and the engine add to `delta` and `iceberg`: types, namespaces, watermarks and restores.
 
 use weir_testkit::{IcebergCatalog, python};
+use weir_tests::client::output_of;
 use weir_tests::{Cluster, ClusterOptions, command, eventually, fail, query_delta, succeed};
 
 fn sql(script: &str) -> String {
@@ -198,6 +199,34 @@ RestCatalog('test', uri=sys.argv[1]).create_table('default_database.old', pa.sch
     let savepoint = run("north.later", &[]);
     python::run(&create.replace(".old", ".later"), &[&catalog.uri()]);
     run("north.later", &["-s", &savepoint]);
+}
+
+#[test]
+fn start_behind_the_published_rows_of_a_table_needs_consent() {
+    let cluster = Cluster::with(1, 1, ClusterOptions::patient());
+    let place = cluster.layout.directory.display();
+    let script = format!(
+        "CREATE TABLE g (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '100');
+         CREATE TABLE t (n INT) WITH ('connector' = 'delta', 'table-path' = '{place}/t');
+         INSERT INTO t SELECT * FROM g"
+    );
+    let client = |more: &[&str]| cluster.client(&[&["sql", "-p", "1", "-e", &script], more].concat());
+    let said = succeed(client(&["-d"]));
+    let job = said.split_whitespace().last().expect("its id");
+    cluster.wait_for_records(job, 1);
+    let taken = succeed(cluster.client(&["savepoint", job, &format!("{place}/savepoints")]));
+    let savepoint = taken.split_whitespace().find(|word| word.starts_with("file://")).expect("its path");
+    eventually("later rows are published", || {
+        succeed(cluster.client(&["checkpoint", job]));
+        output_of(client(&["--check", "-s", savepoint])).is_err()
+    });
+    succeed(client(&["--check", "-s", savepoint, "--allow-duplicates"]));
+    succeed(cluster.client(&["cancel", job]));
+    cluster.wait_for(job, "CANCELED");
+
+    let refusal = fail(client(&["-d", "-s", savepoint]));
+    assert!(refusal.contains("--allow-duplicates"), "{refusal}");
+    succeed(client(&["-d", "-s", savepoint, "--allow-duplicates"]));
 }
 
 #[test]

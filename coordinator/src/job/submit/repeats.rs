@@ -54,10 +54,7 @@ pub(super) fn published_later(
             && data_sets(&job.graph, uid).unwrap_or_default().iter().any(|place| before.contains(place))
     };
     let sinks = job.plan.operators_in(PlannedRole::Sink);
-    let sinks = sinks.filter(|sink| {
-        waits_for_checkpoints(sink, &context.registry)
-            || context.registry.commit_rules(&sink.kind).adds_versions
-    });
+    let sinks = sinks.filter(|sink| waits_for_checkpoints(sink, &context.registry));
     let reason = "the job of this state has gone on and published there, so rows would repeat: start from \
                   its newest checkpoint or savepoint, write to another place, or accept that with \
                   --allow-duplicates";
