@@ -20,7 +20,7 @@ pub struct Partitioner {
 #[derive(Debug)]
 enum Strategy {
     /// One channel.
-    Single,
+    Single(usize),
     /// Whole batches in turn.
     InTurn {
         next: usize,
@@ -44,8 +44,8 @@ impl Partitioner {
     /// at different targets, so that short streams are spread too.
     pub fn new(partitioning: &Partitioning, target_count: usize, key_group_count: u32, first: usize) -> Self {
         let strategy = match partitioning {
-            _ if target_count == 1 => Strategy::Single,
-            Partitioning::Forward | Partitioning::Rescale => Strategy::Single,
+            _ if target_count == 1 => Strategy::Single(0),
+            Partitioning::Forward | Partitioning::Rescale => Strategy::Single(0),
             Partitioning::Broadcast => Strategy::All,
             Partitioning::Rebalance => Strategy::InTurn { next: first % target_count },
             Partitioning::Hash { columns } => Strategy::Hash(HashPartitioner {
@@ -59,12 +59,19 @@ impl Partitioner {
         Partitioner { strategy, target_count }
     }
 
+    /// Lets a round-robin sender stay with its first target, so that its rows keep their order.
+    pub fn keep_order(&mut self) {
+        if let Strategy::InTurn { next } = self.strategy {
+            self.strategy = Strategy::Single(next);
+        }
+    }
+
     /// Calls `send` for each target with rows, with its rows in order.
     ///
     /// **Errors**: a key column of a type without a hash. Such jobs are refused at submission.
     pub fn split(&mut self, batch: Batch, mut send: impl FnMut(usize, Batch)) -> Result<(), OperatorError> {
         match &mut self.strategy {
-            Strategy::Single => send(0, batch),
+            Strategy::Single(target) => send(*target, batch),
             Strategy::All => (0..self.target_count).for_each(|target| send(target, batch.clone())),
             Strategy::InTurn { next } => {
                 send(*next, batch);

@@ -67,6 +67,24 @@ async fn rows_arrive_with_every_partitioning() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sink_with_fewer_subtasks_gets_the_rows_of_each_sender_in_order() {
+    let mut cluster = Cluster::start(1).await;
+    let source = vec![("count", Value::Integer(300)), ("one_by_one", Value::Bool(true))];
+    let shape = Shape { sources: 3, partitioning: Partitioning::Rebalance, source, ..Shape::default() };
+    cluster.run(&shape.plan()).await;
+    cluster.ends(5).await;
+    let rows = cluster.sink.seen(|seen| seen.rows.clone());
+    for split in 0..3 {
+        let (receivers, numbers): (Vec<_>, Vec<_>) =
+            rows.iter().copied().filter(|(_, n)| n % 3 == split).unzip();
+        assert!(receivers.iter().all(|receiver| *receiver == receivers[0]), "{receivers:?}");
+        assert_eq!(numbers, Vec::from_iter((split..300).step_by(3)));
+    }
+    assert!(rows.iter().any(|(receiver, _)| *receiver != rows[0].0), "both subtasks get rows");
+    cluster.end().await;
+}
+
 /// Who wants answers soon sets no buffer timeout. Such a job, once behind, stayed as slow as its batches were
 /// small.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

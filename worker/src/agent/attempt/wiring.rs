@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use weir_core::{Clock, WorkerId};
+use weir_graph::plan::PlannedRole;
 use weir_graph::{Edge, JobPlan};
 
 use super::{Deployment, Worker, invalid};
@@ -115,8 +116,14 @@ impl<'a> ChannelWiring<'a> {
                 channels.push(self.channel(key, target)?);
             }
             let first = task.subtask.index();
-            let partitioner =
+            let mut partitioner =
                 Partitioner::new(&edge.partitioning, channels.len(), plan.options.key_group_count, first);
+            // A sink whose slots limit its parallelism gets rows in the same order as one without a limit.
+            // The plan has no `Rescale` for that, because stored checkpoints have rows in all these channels.
+            let head = plan.vertices[edge.target.index()].operators.first();
+            if senders > receivers && head.is_some_and(|head| head.role == PlannedRole::Sink) {
+                partitioner.keep_order();
+            }
             let writer =
                 EdgeWriter::new(partitioner, channels, options).sending_at(WatermarkSteps::of_job(plan));
             let writer = writer.carrying_provenance(plan.carries_provenance(edge));
