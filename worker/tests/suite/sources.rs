@@ -7,6 +7,7 @@ use crate::support::plans::{Step, plan_of};
 use weir_core::{CheckpointId, Value};
 use weir_graph::JobPlan;
 use weir_graph::Partitioning;
+use weir_graph::config::ErrorBudget;
 use weir_graph::plan::PlannedRole;
 use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::{self, AfterBarrier};
@@ -208,5 +209,47 @@ async fn job_that_continues_from_a_drained_savepoint_has_watermarks_again() {
     job.run(&mut cluster, &plan).await;
     job.finish(&mut cluster, &plan).await;
     assert_eq!(job.visible_rows(), (0..10).chain([4000, 9000]).collect::<Vec<_>>());
+    cluster.end().await;
+}
+
+/// A source without an end that is always ready, and gives a bad record before each row.
+fn plan_with_bad_records(setting: &str) -> JobPlan {
+    let mut plan = plan("pass", i64::MAX);
+    let settings = &mut plan.vertices[0].operators[0].settings;
+    settings.insert("bad".to_owned(), Value::Integer(1));
+    settings.insert(setting.to_owned(), Value::Bool(true));
+    plan.options.budget = Some(ErrorBudget { percent: 100.0, ..ErrorBudget::NO_BAD_RECORD });
+    plan
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_barrier_parts_bad_records_from_the_rows_of_their_chunk() {
+    let (mut cluster, mut job) = (Cluster::start(1).await, Job::new(1));
+    let plan = plan_with_bad_records("one_by_one");
+    job.run(&mut cluster, &plan).await;
+    cluster.until_rows_flow().await;
+    for _ in 0..8 {
+        let checkpoint = job.trigger(&cluster, AfterBarrier::GoOn, "").await;
+        assert!(matches!(job.gather(&mut cluster, &plan, checkpoint).await, Taken::Complete(_)));
+        let (_, states) = job.last.as_ref().expect("it is complete");
+        let counters = &states.values().next().expect("the source's task").operators[0].state.counters;
+        assert_eq!(counters["bad-records"], counters["records-out"]);
+    }
+    job.cancel(&mut cluster, &plan).await;
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn endless_bad_records_hold_up_neither_a_barrier_nor_a_stop() {
+    let (mut cluster, mut job) = (Cluster::start(1).await, Job::new(1));
+    let plan = plan_with_bad_records("only_bad");
+    job.run(&mut cluster, &plan).await;
+    for _ in 0..2 {
+        let checkpoint = job.trigger(&cluster, AfterBarrier::GoOn, "").await;
+        assert!(matches!(job.gather(&mut cluster, &plan, checkpoint).await, Taken::Complete(_)));
+    }
+    cluster.order_all(Order::Stop(v1::Stop { token: Some(token(job.attempt)), drain: false })).await;
+    job.finish(&mut cluster, &plan).await;
+    assert!(job.counted("numbers", |operator| operator.bad_records) > 0);
     cluster.end().await;
 }

@@ -84,6 +84,7 @@ impl Source for Numbers {
             at,
             held_back,
             is_waiting: false,
+            has_given_bad: false,
         }))
     }
 }
@@ -120,6 +121,7 @@ struct NumbersReader {
     at: Vec<At>,
     held_back: BTreeSet<SplitIndex>,
     is_waiting: bool,
+    has_given_bad: bool,
 }
 
 #[async_trait]
@@ -145,6 +147,14 @@ impl SourceReader for NumbersReader {
         }
         if self.context.settings.contains_key("wait") {
             self.is_waiting = true;
+        }
+        // With `bad`, so many bad records come before each batch. With `only_bad` no batch follows.
+        if let Some(Value::Integer(count)) = self.context.settings.get("bad") {
+            self.has_given_bad = !self.has_given_bad || self.context.settings.contains_key("only_bad");
+            if self.has_given_bad {
+                let record = BadRecord::of_row(("bad-record-json", "no".to_owned()), None, None);
+                return Ok(SourceEvent::Bad(vec![record; *count as usize]));
+            }
         }
         let next = at.next;
         let limit = match self.limit.wait_for(|limit| next < *limit).await {
