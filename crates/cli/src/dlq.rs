@@ -41,14 +41,21 @@ pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
     let runs = jobs::list(&mut client).await?.into_iter();
     let others = runs.filter(|other| other.name == prefix && other.job_id != job_id);
     let other_ids: Vec<String> = others.map(|other| other.job_id).collect();
-    let kept = KeptLetters::fetch_with_runs(&mut client, &job_id, &other_ids).await?;
-    if job.late_records > 0 && kept.count < job.dropped_records.saturating_add(job.late_records) {
+    let only_passed = matches!(command, DlqCommand::Replay(ReplayOptions { in_doubt: false, .. }));
+    let kept = KeptLetters::fetch_with_runs(&mut client, &job_id, &other_ids, only_passed).await?;
+    if kept.left_out > 0 {
+        line(&format!(
+            "Left out: {} after the last checkpoint of a failed run, which the job reads again (--in-doubt).",
+            number(kept.left_out)
+        ));
+    }
+    if kept.late_count < job.late_records {
         warning("Not all late rows are kept: only the newest, and none that the job itself reads.");
     }
-    if kept.count < job.dropped_records {
+    if kept.bad_count < job.dropped_records {
         warning(&format!(
             "Only {} of {} letters are in {}: see 'dead-letters.keep' in docs/jobs/dead-letters.md.",
-            number(kept.count),
+            number(kept.bad_count),
             number(job.dropped_records),
             kept.directory
         ));

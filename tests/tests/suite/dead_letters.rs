@@ -500,6 +500,14 @@ fn stream_stops_before_it_passes_a_changed_column_and_its_correction_reads_all()
     cluster.wait_for("trucks", "FAILED");
     work.apply_to(&cluster, &[("type", "STRING")]);
     eventually("all rows arrive", || work.published_rows() == 59);
+
+    let replayed = |name: &str, more: &[&str]| {
+        let to = work.path(name);
+        succeed(cluster.client(&[&["dlq", "replay", "trucks", "--again", "--to", &to], more].concat()));
+        std::fs::read_to_string(to).expect("replayed")
+    };
+    assert_eq!(replayed("passed", &[]), "truck 7\n", "the others were read again");
+    assert_eq!(replayed("all", &["--in-doubt"]).lines().count(), 51);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use weir_connector_api::BadRecord;
 use weir_connector_api::dead_letter::Sender;
 use weir_connector_api::json_rows::JsonRows;
 use weir_core::error::report;
-use weir_core::{Batch, Clock, JobId, Random};
+use weir_core::{Batch, CheckpointId, Clock, JobId, Random};
 use weir_graph::config::LetterOptions;
 use weir_graph::join::LATE_COLUMNS;
 use weir_operators::row_texts;
@@ -78,13 +78,13 @@ impl LetterKeepers {
     }
 
     /// Takes late rows. Beyond the allowance none is encoded, so a flood costs one lock per batch.
-    pub fn keep_late(&self, sender: &Sender, late: &Batch) {
+    pub fn keep_late(&self, sender: &Sender, next: CheckpointId, late: &Batch) {
         for start in (0..late.num_rows()).step_by(CHUNK_LETTERS) {
             if !self.late.has_allowance(&mut self.late.buffer.lock()) {
                 return;
             }
             let chunk = late.slice(start, CHUNK_LETTERS.min(late.num_rows() - start));
-            self.late.keep(sender, late_records(&chunk));
+            self.late.keep(sender, next, late_records(&chunk));
         }
     }
 
@@ -157,9 +157,11 @@ impl LetterKeeper {
     }
 
     /// Takes bad records, as far as the allowance goes, and returns whether it took all. It never waits for
-    /// the store.
-    pub fn keep(self: &Arc<Self>, sender: &Sender, mut bad: Vec<BadRecord>) -> bool {
+    /// the store. Each letter names the `next` checkpoint of its task: if neither that nor a later one
+    /// completes, the run that goes on reads the record again.
+    pub fn keep(self: &Arc<Self>, sender: &Sender, next: CheckpointId, mut bad: Vec<BadRecord>) -> bool {
         let (now, wall_us) = (self.clock.monotonic(), self.clock.wall_unix_us());
+        let ending = format!(",\"next_checkpoint\":{}}}\n", next.0);
         let mut buffer = self.buffer.lock();
         for chunk in bad.chunks_mut(CHUNK_LETTERS) {
             if !self.has_allowance(&mut buffer) {
@@ -168,9 +170,11 @@ impl LetterKeeper {
             chunk.iter_mut().for_each(shorten);
             let (rows, mut lines) = (sender.letters(chunk, wall_us), Vec::new());
             JsonRows::new(rows.schema_ref()).write(&rows, &mut lines).expect("letters have plain columns");
-            buffer.spent_bytes += lines.len() as u64;
             for line in lines.split_inclusive(|byte| *byte == b'\n') {
-                self.open_segment(&mut buffer, now, wall_us).lines.extend_from_slice(line);
+                let fields = line.strip_suffix(b"}\n").expect("a letter is an object on a line");
+                let line = [fields, ending.as_bytes()].concat();
+                buffer.spent_bytes += line.len() as u64;
+                self.open_segment(&mut buffer, now, wall_us).lines.extend(line);
             }
             if !std::mem::replace(&mut buffer.has_timer, true) {
                 self.control.spawn(write_later(Arc::downgrade(self), Arc::clone(&self.clock)));
@@ -335,7 +339,7 @@ mod tests {
 
     fn keep(keeper: &Arc<LetterKeeper>, original: &str, count: usize) -> bool {
         let record = BadRecord::of_row(("bad-record-json", "no".to_owned()), Some(original.as_bytes()), None);
-        keeper.keep(&Sender::new("job", "in", []), vec![record; count])
+        keeper.keep(&Sender::new("job", "in", []), CheckpointId(1), vec![record; count])
     }
 
     /// All objects of the store.
@@ -403,7 +407,7 @@ mod tests {
             let rows = RecordBatch::try_from_iter([("text", texts)]).expect("rows");
             let side: ArrayRef = Arc::new(StructArray::from(rows));
             let of_join = RecordBatch::try_from_iter([(LATE_COLUMNS[1], side)]).expect("rows");
-            keepers.keep_late(&Sender::new("job", "join", []), &Batch::new(of_join, 0));
+            keepers.keep_late(&Sender::new("job", "join", []), CheckpointId(1), &Batch::new(of_join, 0));
             keepers.settle(STORE_WAIT).await;
             clock.advance(ALLOWANCE_PERIOD);
         }

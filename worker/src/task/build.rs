@@ -565,6 +565,7 @@ impl TaskParts {
         };
         runner.chain.set_job(&self.plan.name, self.job);
         runner.chain.set_tap(self.environment.taps.open(self.job, Arc::clone(&self.plan), self.key));
+        runner.chain.set_next_checkpoint(runner.next_checkpoint);
         runner.chain.keep_letters_in(self.checkpointing.and_then(|of| of.letters()));
         let (registry, early) = (&self.environment.registry, &self.early_sources);
         runner.chain.refuse_lost_records(&self.plan, self.key.vertex, registry);

@@ -667,6 +667,7 @@ impl TaskRunner {
         self.send_output().await?;
         self.is_cutting = false;
         self.next_checkpoint = CheckpointId(checkpoint.0 + 1);
+        self.chain.set_next_checkpoint(self.next_checkpoint);
         self.overtake_timer.passed(checkpoint);
         self.last_deliveries.passed();
         let mut operators = self.chain.frozen();

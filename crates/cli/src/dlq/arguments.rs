@@ -95,7 +95,8 @@ pub struct ReplayOptions {
     /// Also letters that were replayed before.
     #[arg(long)]
     pub again: bool,
-    /// Also letters whose replay was killed, so that nobody knows whether their records were written.
+    /// Also letters whose replay was killed, so that nobody knows whether their records were written, and
+    /// kept letters that came after the last checkpoint of a failed run.
     #[arg(long)]
     pub in_doubt: bool,
     /// Only say what would be replayed.

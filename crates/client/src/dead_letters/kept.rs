@@ -2,7 +2,7 @@
 //! so they come through the coordinator, into a temporary file that is read like any other place.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{BufWriter, Write};
 
 use anyhow::{Context, anyhow};
 use tempfile::TempDir;
@@ -14,6 +14,8 @@ use super::place::{self, LetterPlace, Places};
 use crate::connection::{Client, refused};
 use crate::jobs;
 
+const LATE_ROW: &str = "late-row";
+
 /// A copy of the kept letters of a job. It is removed when this is dropped.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -24,7 +26,22 @@ pub struct KeptLetters {
     pub directory: String,
     /// How many there are, with those that a restart has repeated.
     pub count: u64,
+    /// How many of the bad records that the job's counters include have a letter.
+    pub bad_count: u64,
+    /// The same of its late rows.
+    pub late_count: u64,
+    /// How many are left out of the copy, because the job reads their records again.
+    pub left_out: u64,
     _copy: TempDir,
+}
+
+/// The last checkpoint of a run that has failed, or 0 if it has none. The job goes on from there. `None` for
+/// other runs, and if it is not known.
+fn last_checkpoint_of_failure(run: &v1::JobDetails) -> Option<u64> {
+    let has_failed = run.summary.as_ref()?.state() == v1::JobState::Failed && !run.has_unpublished_output;
+    let checkpoints = run.checkpoints.as_ref().filter(|_| has_failed)?;
+    let completed = checkpoints.latest.iter().filter(|of| of.status() == v1::CheckpointStatus::Completed);
+    completed.map(|of| of.checkpoint_id).max().or((checkpoints.completed_count == 0).then_some(0))
 }
 
 impl KeptLetters {
@@ -32,24 +49,29 @@ impl KeptLetters {
     ///
     /// **Errors**: an unknown job, a caller who is no operator, a store that cannot be read.
     pub async fn fetch(client: &mut Client, job_id: &str) -> anyhow::Result<KeptLetters> {
-        KeptLetters::fetch_with_runs(client, job_id, &[]).await
+        KeptLetters::fetch_with_runs(client, job_id, &[], false).await
     }
 
-    /// The same, together with those of the job's other runs.
+    /// The same, together with those of the job's other runs. With `only_passed`, it leaves out the letters
+    /// that a failed run wrote after its last checkpoint.
     ///
     /// **Errors**: as for [`KeptLetters::fetch`].
     pub async fn fetch_with_runs(
         client: &mut Client,
         job_id: &str,
         other_ids: &[String],
+        only_passed: bool,
     ) -> anyhow::Result<KeptLetters> {
         const COPYING: &str = "copy the dead letters to a temporary file (TMPDIR)";
         let copy = TempDir::new().context(COPYING)?;
         // Only this user may read it.
         let file = tempfile::Builder::new().prefix("letters").suffix(".jsonl").tempfile_in(&copy);
-        let (mut file, path) = file.context(COPYING)?.keep().context(COPYING)?;
+        let (file, path) = file.context(COPYING)?.keep().context(COPYING)?;
+        let mut file = BufWriter::new(file);
+        let (mut bad_count, mut late_count, mut left_out) = (0, 0, 0);
         let (mut runs, mut directory, mut count) = (BTreeMap::new(), String::new(), 0);
         for id in other_ids.iter().map(String::as_str).chain([job_id]) {
+            let last = last_checkpoint_of_failure(&jobs::details(client, id).await?);
             let request = v1::GetJobRequest { job_id: id.to_owned() };
             let mut pages = jobs::answer(client.read_dead_letters(request).await)?;
             directory.clear();
@@ -57,13 +79,27 @@ impl KeptLetters {
                 let outline = page.job.map(job_from_proto).transpose().map_err(|error| anyhow!("{error}"))?;
                 runs.extend(outline.map(|outline| (id.to_owned(), outline)));
                 directory += &page.directory;
-                count += page.lines.iter().filter(|byte| **byte == b'\n').count() as u64;
-                file.write_all(&page.lines).context(COPYING)?;
+                for line in page.lines.split_inclusive(|byte| *byte == b'\n') {
+                    // The reader of the copy reports a line that is no letter.
+                    let letter: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
+                    let next = letter["next_checkpoint"].as_u64();
+                    let is_read_again = next.zip(last).is_some_and(|(next, last)| next > last);
+                    // Counters go from run to run in checkpoints.
+                    let counted = if letter["code"] == LATE_ROW { &mut late_count } else { &mut bad_count };
+                    *counted += u64::from(id == job_id || !is_read_again);
+                    count += 1;
+                    if only_passed && is_read_again {
+                        left_out += 1;
+                    } else {
+                        file.write_all(line).context(COPYING)?;
+                    }
+                }
             }
         }
+        file.flush().context(COPYING)?;
         let mut places = Places::find(runs.remove(job_id), Some(&path))?;
         places.runs = runs;
-        Ok(KeptLetters { places, directory, count, _copy: copy })
+        Ok(KeptLetters { places, directory, count, bad_count, late_count, left_out, _copy: copy })
     }
 
     /// Where the job's own sinks write its other letters.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use weir_connector_api::{BadRecord, OperatorMetrics, Registry, SplitEvent};
-use weir_core::{Batch, ErrorDomain, EventTime, OperatorUid, StreamElement, VertexId};
+use weir_core::{Batch, CheckpointId, ErrorDomain, EventTime, OperatorUid, StreamElement, VertexId};
 use weir_graph::bad_records::needs_every_record;
 use weir_graph::config::{BUDGET_SHARE, ErrorBudget, KEPT_BYTES_MAX, costs_data};
 use weir_graph::{JobPlan, PlannedOperator, Target};
@@ -33,6 +33,8 @@ pub(super) struct BadTreatment {
     /// The operators of a stream whose kept letters must not be discarded.
     needed_uids: Vec<OperatorUid>,
     keepers: Option<LetterKeepers>,
+    /// The id of the first checkpoint that can pass a record which is refused at present.
+    next_checkpoint: u64,
     /// The sources because of which no late row may be dropped.
     pub(super) unordered_sources: Vec<OperatorUid>,
     untimely_keys: Arc<Mutex<UntimelyKeys>>,
@@ -53,6 +55,11 @@ impl Chain {
     /// Says who keeps the bad records and late rows that nothing takes.
     pub(crate) fn keep_letters_in(&mut self, keepers: Option<LetterKeepers>) {
         self.bad_treatment.keepers = keepers;
+    }
+
+    /// Says which checkpoint is the first that can pass the records from here on. Kept letters name it.
+    pub(crate) fn set_next_checkpoint(&mut self, checkpoint: CheckpointId) {
+        self.bad_treatment.next_checkpoint = checkpoint.0;
     }
 
     /// Lets any bad record fail the chain. In `weir test`, no coordinator judges a budget of zero.
@@ -182,7 +189,8 @@ impl Output for ChainOutput<'_> {
                 if let Some(keepers) = &self.chain.bad_treatment.keepers
                     && !self.is_connected(tag)
                 {
-                    keepers.keep_late(&node.letters, &batch);
+                    let next = CheckpointId(self.chain.bad_treatment.next_checkpoint);
+                    keepers.keep_late(&node.letters, next, &batch);
                 }
             }
             OutputTag::DeadLetter
@@ -233,7 +241,8 @@ impl Output for ChainOutput<'_> {
             let is_needed = self.chain.bad_treatment.needed_uids.contains(&node.uid)
                 && bad.iter().any(|record| costs_data(record.code));
             let keeper = if is_needed { &keepers.needed } else { &keepers.expendable };
-            if !keeper.keep(&node.letters, bad) && is_needed {
+            let next = CheckpointId(self.chain.bad_treatment.next_checkpoint);
+            if !keeper.keep(&node.letters, next, bad) && is_needed {
                 self.chain.error.get_or_insert_with(|| letters_full(&node.uid));
             }
         }
