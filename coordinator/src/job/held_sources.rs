@@ -5,6 +5,7 @@
 //! gauges what they do, and show it again to a successor.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use weir_core::metric;
@@ -12,6 +13,11 @@ use weir_proto::v1;
 
 use super::orders::{CheckpointRequest, TakenCheckpoint};
 use super::state::TaskKey;
+
+/// How often the checkpoint is tried. A job whose checkpoints cannot complete must not stand still for that.
+pub(super) const TRIES_MAX: u32 = 5;
+/// The least time from one try to the next.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// What the last report of a source task has said.
 struct SourceReport {
@@ -29,9 +35,11 @@ pub(super) enum HeldStep {
 #[derive(Default)]
 pub(super) struct HeldSources {
     reports: BTreeMap<TaskKey, SourceReport>,
-    /// The outcome of the checkpoint, once that was asked for.
+    /// The outcome of the checkpoint that was asked for, until it is known.
     checkpoint: Option<oneshot::Receiver<Result<TakenCheckpoint, String>>>,
-    has_checkpoint_ended: bool,
+    tries: u32,
+    retry_at: Duration,
+    is_released: bool,
 }
 
 /// Whether a gauge of a task is 1.
@@ -45,33 +53,49 @@ impl HeldSources {
     pub(super) fn reported(&mut self, task: TaskKey, token: v1::FencingToken, of: &v1::TaskMetrics) -> bool {
         if self.reports.get(&task).is_none_or(|known| known.token != token) {
             self.checkpoint = None;
-            self.has_checkpoint_ended = false;
+            (self.tries, self.retry_at, self.is_released) = Default::default();
         }
         self.reports.insert(task, SourceReport { token, is_catching_up: shows(of, metric::IS_CATCHING_UP) });
         shows(of, metric::AWAITS_BROADCASTS)
     }
 
-    /// `unfinished` has the present run of each source task that has not finished.
-    pub(super) fn next_step(&mut self, unfinished: &[(TaskKey, v1::FencingToken)]) -> HeldStep {
+    /// `unfinished` has the present run of each source task that has not finished. `tries_max` is 0 for a
+    /// job that must take no checkpoint.
+    pub(super) fn next_step(
+        &mut self,
+        unfinished: &[(TaskKey, v1::FencingToken)],
+        tries_max: u32,
+        now: Duration,
+    ) -> HeldStep {
         let has_caught_up = |(task, token): &(TaskKey, v1::FencingToken)| {
             self.reports.get(task).is_some_and(|report| report.token == *token && !report.is_catching_up)
         };
         if !unfinished.iter().all(has_caught_up) {
             return HeldStep::Wait;
         }
-        let Some(outcome) = &mut self.checkpoint else {
-            let (reply, outcome) = oneshot::channel();
-            self.checkpoint = Some(outcome);
-            return HeldStep::Ask(CheckpointRequest::Checkpoint(reply));
-        };
-        // A failure counts too: a job whose checkpoints cannot complete must not stand still for that.
-        self.has_checkpoint_ended |= !matches!(outcome.try_recv(), Err(TryRecvError::Empty));
-        if self.has_checkpoint_ended { HeldStep::Release } else { HeldStep::Wait }
+        let outcome = self.checkpoint.as_mut().map(oneshot::Receiver::try_recv);
+        if matches!(outcome, Some(Err(TryRecvError::Empty))) {
+            return HeldStep::Wait;
+        }
+        self.checkpoint = None;
+        // After a failed checkpoint, rules may still be on their way.
+        self.is_released |= matches!(outcome, Some(Ok(Ok(_)))) || self.tries >= tries_max;
+        if self.is_released {
+            return HeldStep::Release;
+        }
+        if now < self.retry_at {
+            return HeldStep::Wait;
+        }
+        let (reply, outcome) = oneshot::channel();
+        self.checkpoint = Some(outcome);
+        self.tries += 1;
+        self.retry_at = now + RETRY_PAUSE;
+        HeldStep::Ask(CheckpointRequest::Checkpoint(reply))
     }
 
     /// Whether a barrier must not overtake rows, because sources are released behind it.
     pub(super) fn awaits_checkpoint(&self) -> bool {
-        self.checkpoint.is_some() && !self.has_checkpoint_ended
+        self.checkpoint.is_some()
     }
 }
 
@@ -97,16 +121,36 @@ mod tests {
         let mut held = HeldSources::default();
         for attempt in 0..2 {
             let sources = [(events, run(attempt)), (rules, run(attempt))];
+            let step = |held: &mut HeldSources| held.next_step(&sources, TRIES_MAX, Duration::ZERO);
             assert!(held.reported(events, run(attempt), &showing(metric::AWAITS_BROADCASTS)));
-            assert!(matches!(held.next_step(&sources), HeldStep::Wait), "this run has not reported");
+            assert!(matches!(step(&mut held), HeldStep::Wait), "this run has not reported");
             assert!(!held.reported(rules, run(attempt), &showing(metric::IS_CATCHING_UP)));
-            assert!(matches!(held.next_step(&sources), HeldStep::Wait));
+            assert!(matches!(step(&mut held), HeldStep::Wait));
             held.reported(rules, run(attempt), &v1::TaskMetrics::default());
-            let HeldStep::Ask(request) = held.next_step(&sources) else { panic!("no checkpoint") };
-            assert!(matches!(held.next_step(&sources), HeldStep::Wait) && held.awaits_checkpoint());
-            drop(request);
-            assert!(matches!(held.next_step(&sources), HeldStep::Release));
-            assert!(matches!(held.next_step(&sources), HeldStep::Release), "a notice can be lost");
+            let HeldStep::Ask(request) = step(&mut held) else { panic!("no checkpoint") };
+            assert!(matches!(step(&mut held), HeldStep::Wait) && held.awaits_checkpoint());
+            let CheckpointRequest::Checkpoint(reply) = request else { panic!("another request") };
+            let taken = TakenCheckpoint { checkpoint_id: 1, path: String::new(), duration: Duration::ZERO };
+            assert!(reply.send(Ok(taken)).is_ok());
+            assert!(matches!(step(&mut held), HeldStep::Release));
+            assert!(matches!(step(&mut held), HeldStep::Release), "a notice can be lost");
         }
+    }
+
+    #[test]
+    fn failed_checkpoint_is_tried_again_after_a_pause_but_not_for_ever() {
+        let steps = |tries_max| {
+            let mut held = HeldSources::default();
+            [0, 1, 2, 3].map(|second| match held.next_step(&[], tries_max, Duration::from_secs(second)) {
+                HeldStep::Wait => "wait",
+                HeldStep::Ask(request) => {
+                    request.refuse("the store is away");
+                    "ask"
+                }
+                HeldStep::Release => "release",
+            })
+        };
+        assert_eq!(steps(2), ["ask", "wait", "ask", "release"]);
+        assert_eq!(steps(0), ["release"; 4]);
     }
 }

@@ -12,9 +12,10 @@ use super::Master;
 use crate::checkpoint::complete::read_output;
 use crate::checkpoint::failure::task_name;
 use crate::job::failure;
-use crate::job::held_sources::HeldStep;
+use crate::job::held_sources::{HeldStep, TRIES_MAX};
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::quiet_sources::{QuietReport, quiet_since};
+use crate::job::replacing::check_checkpoint;
 use crate::job::state::{TaskKey, TaskState, reported_state};
 use crate::killers::{KILLS_MAX, KILLS_WITHIN, WorkerKill, is_killer, signal_name};
 use crate::meta::FinalState;
@@ -240,9 +241,10 @@ impl Master {
         let sources =
             self.lifecycle.tasks().filter(|(of, state)| is_source(*of) && *state != TaskState::Finished);
         let unfinished: Vec<_> = sources.map(|(source, _)| (source, self.task_token(source))).collect();
-        match self.held_sources.next_step(&unfinished) {
+        let tries_max = check_checkpoint(&self.job.plan, &self.context.registry).map_or(0, |()| TRIES_MAX);
+        let now = self.now();
+        match self.held_sources.next_step(&unfinished, tries_max, now) {
             HeldStep::Wait => {}
-            // A job that must not take a checkpoint refuses it, which releases the source too.
             HeldStep::Ask(request) => self.ask(request),
             HeldStep::Release => {
                 let Some(link) = self.attempt.link_of(task) else { return };
