@@ -33,7 +33,7 @@ use weir_graph::state_change::StateBounds;
 use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_proto::{convert, v1};
 
-pub(crate) use self::migrate::{advise_rollback, in_form_of, keep_old_steps};
+pub(crate) use self::migrate::{advise_rollback, in_form_of, keep_old_steps, without_old_ttl_keys};
 pub(crate) use self::moved::keep_old_uid;
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output, taken_sessions};

@@ -18,7 +18,7 @@ use super::outlooks::{ForeignRun, of_replica, unfit};
 use super::relocation::{DIRECTORY, Relocation};
 use crate::feature_level;
 use crate::job::preflight::preflight;
-use crate::job::submit::{PreparedJob, examine, store_keys};
+use crate::job::submit::{PreparedJob, examine, store_keys, without_old_ttl_keys};
 use crate::meta::Origin;
 use crate::named::take_over;
 use crate::named_book::{Book, Checkpoints, Declaration, Desired, PROMOTED, State, is_promoted};
@@ -73,7 +73,8 @@ impl Site {
         }
         answer.replaced = relocation.used.iter().cloned().collect();
         answer.changes = relocation.changes.iter().cloned().collect();
-        let (job, ..) = examine(declarations[&number].graph.clone(), None, &self.context).await?;
+        let declared = without_old_ttl_keys(declarations[&number].graph.clone());
+        let (job, ..) = examine(declared, None, &self.context).await?;
         answer.checkpoint_dir = job.store.url().to_owned();
         check_endpoint(&original, &job, &relocation)?;
         let store_keys = job.plan.options.checkpoints.store.clone();
@@ -170,7 +171,8 @@ impl Site {
             found.insert(0, (id, incarnation, run.graph, None, false));
         }
         for (id, incarnation, graph, copied, has_stopped) in found {
-            let plan = examine(self.relocated(graph, job, relocation)?, None, &self.context).await?.0.plan;
+            let graph = without_old_ttl_keys(self.relocated(graph, job, relocation)?);
+            let plan = examine(graph, None, &self.context).await?.0.plan;
             runs.push(ForeignRun { job: id, incarnation, plan, copied, has_stopped });
         }
         Ok(runs)

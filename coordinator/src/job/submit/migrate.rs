@@ -51,6 +51,12 @@ pub(super) fn keep_derived_ttl(graph: &mut v1::JobGraph, manifest: &Manifest) {
     }
 }
 
+/// A stored graph as it can be planned without the checkpoint that excuses its old keys.
+pub(crate) fn without_old_ttl_keys(mut graph: v1::JobGraph) -> v1::JobGraph {
+    graph.config.retain(|key, _| ![DERIVED_TTL, RUNNING_TIME].contains(&key.as_str()));
+    graph
+}
+
 /// Refuses the values of earlier keys that Weir does not follow. A job that has run with one still opens.
 pub(super) fn refuse_old_ttl_values(
     graph: &v1::JobGraph,
@@ -262,6 +268,7 @@ mod tests {
             let mut job = v1::JobGraph::default();
             job.config.insert(key.to_owned(), value.to_owned());
             assert_eq!(refuse_old_ttl_values(&job, None).is_err(), is_refused, "{key}: {value}");
+            assert!(refuse_old_ttl_values(&without_old_ttl_keys(job), None).is_ok(), "{key}: {value}");
         }
     }
 

@@ -7,7 +7,7 @@ use weir_proto::v1::{self, StateFate};
 use super::check::examine_build;
 use super::scope::{self, Uids};
 use crate::job::master::CoordinatorContext;
-use crate::job::submit::{PreparedJob, examine, owner_of};
+use crate::job::submit::{PreparedJob, examine, owner_of, without_old_ttl_keys};
 use crate::named::stand_ins::keyed_sinks;
 use crate::named::succession::{Rejection, about};
 use crate::named_book::{Book, BuildOrder, Revision};
@@ -113,7 +113,9 @@ pub(crate) async fn ways_on(
     if refused.is_empty() {
         return Vec::new();
     }
-    let Ok((job, ..)) = examine(graph.clone(), None, context).await else { return Vec::new() };
+    let Ok((job, ..)) = examine(without_old_ttl_keys(graph.clone()), None, context).await else {
+        return Vec::new();
+    };
     let new = with_fate(StateFate::Empty).map(|verdict| owner_of(&verdict.operator).to_owned());
     // A step that has another name is both gone and new.
     let emptied = Uids::from_iter(refused.iter().cloned().chain(new));

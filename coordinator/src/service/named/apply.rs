@@ -13,7 +13,9 @@ use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
 use super::{NamedJobs, to_its_end};
 use crate::feature_level;
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
-use crate::job::submit::{in_form_of, repeated_output, taken_sessions, whole_job, with_functions};
+use crate::job::submit::{
+    in_form_of, repeated_output, taken_sessions, whole_job, with_functions, without_old_ttl_keys,
+};
 use crate::named::{
     Rejection, Succession, check_connectors, check_forgotten, choose_succession, effects_of_discard,
     effects_of_fresh, keep_steps_if_asked, ways_on,
@@ -220,6 +222,10 @@ impl NamedJobs {
         let placed = |problems: &[Problem]| Vec::from_iter(problems.iter().map(|of| planned.placed(of)));
         let (name, is_dry) = (request.name.clone(), request.dry_run);
         let mut graph = v1::JobGraph { name: name.clone(), ..planned.graph.clone() };
+        // Nobody can edit a stored revision.
+        if copy_of > 0 && request.rebuild {
+            graph = without_old_ttl_keys(graph);
+        }
         let mut risks = retain_checkpoints(&mut graph);
         let completed = self.completed(graph, copy_of > 0).await;
         let mut graph = match completed.and_then(|graph| has_sinks(graph, &request.keep_rows)) {
