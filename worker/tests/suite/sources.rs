@@ -7,7 +7,7 @@ use crate::support::plans::{Step, plan_of};
 use weir_core::{CheckpointId, Value};
 use weir_graph::JobPlan;
 use weir_graph::Partitioning;
-use weir_graph::config::ErrorBudget;
+use weir_graph::config::BUDGET_SHARE;
 use weir_graph::plan::PlannedRole;
 use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::{self, AfterBarrier};
@@ -218,7 +218,7 @@ fn plan_with_bad_records(setting: &str) -> JobPlan {
     let settings = &mut plan.vertices[0].operators[0].settings;
     settings.insert("bad".to_owned(), Value::Integer(1));
     settings.insert(setting.to_owned(), Value::Bool(true));
-    plan.options.budget = Some(ErrorBudget { percent: 100.0, ..ErrorBudget::NO_BAD_RECORD });
+    plan.options.budget = plan_of(&[], &[(BUDGET_SHARE, Value::from("100%"))]).options.budget;
     plan
 }
 
