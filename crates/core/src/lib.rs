@@ -26,6 +26,7 @@ pub mod memory_budget;
 pub mod metric;
 mod operator_error;
 pub mod planted;
+pub mod present;
 pub mod provenance;
 pub mod quantity;
 pub mod random;
@@ -54,6 +55,7 @@ pub use ids::{
 };
 pub use key_group::{KeyGroup, KeyGroupRange};
 pub use operator_error::OperatorError;
+pub use present::Present;
 pub use provenance::{ArrivalTimes, Provenance, ProvenanceBuilder, SourceRecord};
 pub use random::Random;
 pub use settings::{Problem, Settings};

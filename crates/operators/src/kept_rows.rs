@@ -13,7 +13,7 @@ use arrow_array::{ArrayRef, BooleanArray, Int8Array, Int64Array, RecordBatch, UI
 use arrow_schema::{DataType, SchemaRef};
 use arrow_select::take::take_arrays;
 use weir_core::batch::{EventTimeArray, event_time_type, is_changing};
-use weir_core::{Batch, ChangeKind};
+use weir_core::{Batch, ChangeKind, EventTime, Present};
 use weir_graph::join::is_hidden;
 use weir_operator_api::{OperatorContext, Result};
 use weir_state::expiry::TOUCHED;
@@ -161,10 +161,13 @@ impl KeptRows {
         Ok(())
     }
 
-    /// Applies new rows. Of each key the row with the greatest time is kept; of equal times, the last.
+    /// Applies new rows. Of each key the row with the greatest time is kept; of equal times, the last. A row
+    /// from the future gives way.
     ///
     /// **Errors**: the store cannot read.
-    pub(crate) fn apply_newest(&mut self, batch: &Batch, times: &EventTimeArray) -> Result<()> {
+    pub(crate) fn apply_newest(&mut self, batch: &Batch, times: &EventTimeArray, now_us: i64) -> Result<()> {
+        // It must choose as the sink does, which knows no watermark.
+        let present = Present::new(EventTime::MIN, now_us);
         let mut state = self.state.open();
         state.load(&batch.records)?;
         let KeyedMemory { keys, columns: RowColumns { versions, rows, aging, .. }, row_of_key, .. } =
@@ -174,7 +177,8 @@ impl KeptRows {
         for ((row, id), time) in (0u32..).zip(keys.ids()).zip(times.values()) {
             // 0 stands for unknown keys. Before 1970 all times are the same.
             let version = (*time).max(1);
-            if version < versions[*id as usize] {
+            let known = versions[*id as usize];
+            if version < known && !present.displaces(version, known) {
                 continue;
             }
             versions[*id as usize] = version;

@@ -2,7 +2,7 @@
 //!
 //! The state of a key is what its newest row is ordered by, not the row. A batch emits at most one row per
 //! key: its newest row, if that is at least as new as all rows before. On a tie the row that came later wins.
-//! With `state_ttl` keys are forgotten: [`forgetting`]. A row from the future gives way: [`present`].
+//! With `state_ttl` keys are forgotten: [`forgetting`]. A row from the future gives way: [`Present`].
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::{take_arrays, take_record_batch};
 use weir_core::batch::{event_time_index, event_time_type};
-use weir_core::{Batch, ChangeKind, Clock, EventTime, OutputTag};
+use weir_core::{Batch, ChangeKind, Clock, EventTime, OutputTag, Present};
 use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
@@ -22,13 +22,11 @@ use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, Sta
 
 pub(crate) mod forgetting;
 mod order;
-pub(crate) mod present;
 
 use crate::drained::Drained;
 use crate::forgotten::Forgotten;
 use forgetting::{Forgetting, Verdict};
 use order::Order;
-use present::Present;
 
 /// Rows of a batch, each with whether its key is new.
 type ChosenRows = Vec<(u32, bool)>;
@@ -158,7 +156,7 @@ impl LastByKey {
     /// rows in the order in which they came, with whether their keys are new; and the late rows.
     fn choose(&mut self, records: &RecordBatch) -> Result<(ChosenRows, Vec<u32>)> {
         let now_us = self.clock.as_ref().map(|clock| clock.wall_unix_us());
-        let present = now_us.map_or(Present::UNKNOWN, |now_us| Present::new(self.watermark.0, now_us));
+        let present = now_us.map_or(Present::UNKNOWN, |now_us| Present::new(self.watermark, now_us));
         let mut state = self.state.open();
         state.load(records)?;
         let KeyedMemory { keys, columns: Newest { forgetting, order }, row_of_key, .. } = &mut *state;

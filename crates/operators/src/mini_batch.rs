@@ -38,6 +38,9 @@ pub(crate) trait Folded: Send + 'static {
     /// Applies rows to the state. Only bad records leave.
     fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()>;
 
+    /// Tells the watermark before rows are applied.
+    fn note_watermark(&mut self, _watermark: EventTime) {}
+
     /// Whether so much is dirty that a flush must not wait.
     fn is_full(&mut self) -> bool;
 
@@ -199,6 +202,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
             since: now,
             by_watermark: self.ttl_us.map_or(i64::MAX, |ttl_us| self.watermark.0.saturating_add(ttl_us / 2)),
         });
+        self.folded.note_watermark(self.watermark);
         self.folded.apply(batch, out)?;
         let is_due = self.wake_at().is_some_and(|due| due <= now);
         if is_due || self.folded.is_full() { self.flush(out) } else { Ok(Progress::Done) }

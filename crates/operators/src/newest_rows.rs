@@ -19,7 +19,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use weir_core::batch::{AGAIN_KEY, event_time_index, is_changing};
-use weir_core::{Batch, Changes, EventTime, Inserts};
+use weir_core::{Batch, Changes, Clock, EventTime, Inserts};
 use weir_graph::descriptor;
 use weir_operator_api::capability::{Request, ResultHolder, RowKeeper};
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
@@ -52,6 +52,7 @@ pub fn create(kept: &descriptor::NewestRows, context: &OperatorContext) -> Resul
         batch_rows: context.batch_rows.max(1),
         origin_us: context.clock.wall_unix_us(),
         emitting: None,
+        clock: Arc::clone(&context.clock),
     }))
 }
 
@@ -73,6 +74,7 @@ struct NewestRows {
     origin_us: i64,
     /// The rows that are still to be emitted again.
     emitting: Option<AllRows>,
+    clock: Arc<dyn Clock>,
 }
 
 impl Operator for NewestRows {
@@ -84,7 +86,7 @@ impl Operator for NewestRows {
             return Ok(Progress::Done);
         }
         match batch.event_times() {
-            Some(times) => self.kept.apply_newest(&batch, times)?,
+            Some(times) => self.kept.apply_newest(&batch, times, self.clock.wall_unix_us())?,
             None => self.kept.apply(&batch, (Applied::Last, DiskLookup::None), |_, _, _| {})?,
         }
         out.emit(batch);

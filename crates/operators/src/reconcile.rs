@@ -17,7 +17,7 @@ use arrow_array::{
 use arrow_schema::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
 use arrow_select::filter::filter_record_batch;
 use weir_core::batch::{change_field, is_changing};
-use weir_core::{Batch, ChangeKind, EventTime};
+use weir_core::{Batch, ChangeKind, Clock, EventTime};
 use weir_graph::join::visible;
 use weir_graph::reconcile::{Reconcile, ReconcileStep};
 use weir_operator_api::capability::{Request, RowKeeper};
@@ -39,7 +39,8 @@ pub(crate) fn create(reconcile: &Reconcile, context: &OperatorContext) -> Result
     let Reconcile { key, step } = reconcile;
     match *step {
         ReconcileStep::Collect { is_by_time } => {
-            Ok(Box::new(Collector { wanted: KeptRows::new(WANTED, key, context)?, is_by_time }))
+            let wanted = KeptRows::new(WANTED, key, context)?;
+            Ok(Box::new(Collector { wanted, is_by_time, clock: Arc::clone(&context.clock) }))
         }
         ReconcileStep::Correct { keeps_rows, .. } => Ok(Box::new(Corrector::new(key, keeps_rows, context)?)),
     }
@@ -58,12 +59,13 @@ fn restore_into<const N: usize>(kept: [&mut KeptRows; N], tables: Vec<StateTable
 struct Collector {
     wanted: KeptRows,
     is_by_time: bool,
+    clock: Arc<dyn Clock>,
 }
 
 impl Operator for Collector {
     fn process(&mut self, _input: usize, batch: Batch, _out: &mut dyn Output) -> Result<Progress> {
         match batch.event_times().filter(|_| self.is_by_time) {
-            Some(times) => self.wanted.apply_newest(&batch, times)?,
+            Some(times) => self.wanted.apply_newest(&batch, times, self.clock.wall_unix_us())?,
             None => self.wanted.apply(&batch, (Applied::Last, DiskLookup::None), |_, _, _| {})?,
         }
         Ok(Progress::Done)

@@ -21,8 +21,8 @@ use std::time::Duration;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
 use arrow_cast::display::array_value_to_string;
 use arrow_schema::SchemaRef;
-use weir_core::batch::is_changing;
-use weir_core::{Batch, ChangeKind, Clock, EventTime};
+use weir_core::batch::{event_time_index, is_changing};
+use weir_core::{Batch, ChangeKind, Clock, EventTime, Present};
 use weir_graph::updating::{self, OnConflict, Rank, Ties};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Result};
 use weir_state::keyed::KeyedAccess;
@@ -129,6 +129,8 @@ fn build_over(
         tails,
         growth: Growth::new(&context.stores),
         repeats: repeats(top),
+        keeps_latest: keeps_latest(top, &format, input),
+        watermark: EventTime::MIN,
         format,
         shown: ShownRows::default(),
         flushed: 0,
@@ -152,6 +154,13 @@ fn repeats(top: &updating::TopN) -> bool {
     top.folding.state_ttl.is_some() && top.limit == 1 && top.ties == Some(Ties::Last)
 }
 
+/// Whether it deduplicates by event time, like `last_by_key`.
+fn keeps_latest(top: &updating::TopN, format: &RowFormat, input: &SchemaRef) -> bool {
+    let is_by_event_time =
+        event_time_index(input).is_some_and(|time| format.only_descending_column() == Some(time));
+    is_by_event_time && top.end() == 1 && top.ties == Some(Ties::Last)
+}
+
 /// The rows of all partitions, in order.
 trait Lists: Contents {
     /// Applies the rows of the batch that was loaded last. Before it changes what a clean partition shows, it
@@ -163,6 +172,9 @@ trait Lists: Contents {
         shown: &mut ShownRows,
         tails: &mut Tails,
     ) -> weir_state::Result<Vec<u32>>;
+
+    /// In the next batch, a latest row from the future gives way, unless rows can be taken back.
+    fn note_present(&mut self, _present: Present) {}
 
     /// Memory is short: moves the rows that large partitions do not show to their tails.
     fn demote(_state: &mut KeyedAccess<'_, Versioned<Self>>, _tails: &mut Tails) -> weir_state::Result<()> {
@@ -215,6 +227,8 @@ struct RunningTopN<L: Lists> {
     /// Whether a row replaces the one in its place, or is taken back before.
     is_upsert: bool,
     repeats: bool,
+    keeps_latest: bool,
+    watermark: EventTime,
     has_rank: bool,
     is_finished: bool,
     /// Whether no row of the input is taken back, so that no conflict ends.
@@ -413,6 +427,9 @@ impl<L: Lists> Folded for RunningTopN<L> {
         let was_absent = (self.expired_keys == ExpiredKeys::Replaced)
             .then(|| Vec::from_iter(keys.ids().iter().map(|id| columns.version(*id) <= 0)));
         columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
+        if self.keeps_latest {
+            columns.contents.note_present(Present::new(self.watermark, self.clock.wall_unix_us()));
+        }
         let rows = self.format.rows_of(batch.records.columns());
         let mut unmatched = L::apply(&mut state, &rows, &signs(&batch), &mut self.shown, &mut self.tails)?;
         if let Some(was_absent) = was_absent {
@@ -422,6 +439,11 @@ impl<L: Lists> Folded for RunningTopN<L> {
         }
         drop(state);
         report_unmatched(&batch, unmatched, out)
+    }
+
+    fn note_watermark(&mut self, watermark: EventTime) {
+        // A job that goes on after a drain begins without a watermark.
+        self.watermark = if watermark < EventTime::MAX { watermark } else { EventTime::MIN };
     }
 
     fn is_full(&mut self) -> bool {

@@ -105,6 +105,14 @@ impl RowFormat {
         self.ties
     }
 
+    /// The column of an order that has only one, which descends.
+    pub(crate) fn only_descending_column(&self) -> Option<usize> {
+        match self.order_columns[..] {
+            [(column, options)] if options.descending => Some(self.visible[column]),
+            _ => None,
+        }
+    }
+
     pub(crate) fn fields(&self) -> &Fields {
         &self.fields
     }
@@ -202,6 +210,15 @@ pub(crate) struct Order<'a> {
     /// The first 16 bytes, filled up with zeros.
     pub(crate) prefix: u128,
     pub(crate) rest: &'a [u8],
+}
+
+impl Order<'_> {
+    /// The time of an order that begins with a descending timestamp. After a byte for null, the row format
+    /// has it with every bit flipped but the sign.
+    #[inline]
+    pub(crate) fn descending_time(self) -> i64 {
+        (self.prefix >> 56) as i64 ^ i64::MAX
+    }
 }
 
 /// An entry whose row is still to be set.

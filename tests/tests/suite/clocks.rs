@@ -82,6 +82,22 @@ fn replay_of_a_file_finds_a_fast_clock_by_its_modification_time_or_by_a_column()
     assert!(counted(a_day, ", 'weir.watermark.arrival_time' = 'received'"));
 }
 
+#[test]
+fn row_from_the_future_gives_way_in_a_deduplication_that_an_aggregate_reads() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let now_ms = UNIX_EPOCH.elapsed().expect("it is after 1970").as_millis();
+    let input = written(directory.path(), "in.csv", &format!("a,wrong,{}\na,right,{now_ms}\n", 2 * now_ms));
+    let script = format!(
+        "CREATE TABLE reports (truck STRING, status STRING, ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3),
+           WATERMARK FOR t AS t) WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'csv');
+         SELECT status, COUNT(*) AS trucks FROM (
+           SELECT * FROM reports QUALIFY ROW_NUMBER() OVER (PARTITION BY truck ORDER BY t DESC) = 1
+         ) GROUP BY status"
+    );
+    let counts = succeed(command(&["sql", "-e", &script]));
+    assert!(counts.contains("right") && !counts.contains("wrong"), "{counts}");
+}
+
 /// Berlin's clocks go from 02:00 to 03:00 between the two reports, which are two minutes apart.
 #[test]
 fn session_goes_on_through_a_change_of_the_clocks_and_has_local_bounds() {

@@ -16,7 +16,7 @@ use weir_connector_api::{OperatorError, Result, StateTable};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::key_group::KeyGroupRange;
 use weir_core::key_hash::hash_columns;
-use weir_core::{Batch, ChangeKind, KeyGroup};
+use weir_core::{Batch, ChangeKind, EventTime, KeyGroup, Present};
 use weir_proto::v1;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -27,8 +27,6 @@ use crate::results::value;
 const STATUSES_MAX: usize = 32;
 const OTHER_STATUS: &str = "(other)";
 const STATUS_CHARS_MAX: usize = 64;
-/// A row that is further ahead of the clock has a wrong time, and must not hide its key's next rows.
-const LEAD_US_MAX: i64 = 5 * 60 * 1_000_000;
 /// No upload is five years old. A row that is this far behind its key's comes from a clock that was reset or
 /// has rolled over, and would otherwise stay hidden with all that follow it.
 const LAG_US_MAX: i64 = 5 * 365 * 86_400 * 1_000_000;
@@ -374,9 +372,10 @@ impl LiveTable {
 
 /// Whether a row of one event time replaces that of another. Of equal times, or without times, the last wins.
 fn replaces(new: Option<i64>, shown: Option<i64>, now_unix_us: i64) -> bool {
-    let is_ahead = |time: i64| time > now_unix_us.saturating_add(LEAD_US_MAX);
+    // No row is late here: people also watch replays.
+    let present = Present::new(EventTime::SANE_MIN, now_unix_us);
     new.zip(shown).is_none_or(|(new, shown)| {
-        new >= shown || (is_ahead(shown) && !is_ahead(new)) || shown.saturating_sub(new) > LAG_US_MAX
+        new >= shown || present.displaces(new, shown) || shown.saturating_sub(new) > LAG_US_MAX
     })
 }
 

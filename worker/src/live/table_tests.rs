@@ -162,7 +162,8 @@ fn newest_row_is_shown_whatever_the_order_of_arrival() {
 #[test]
 fn row_from_the_future_does_not_hold_its_key() {
     assert_eq!(shown_after(MAP, &["a 1 1 wrong 9000", "a 48 11 right 3590"]), "a right 48");
-    assert_eq!(shown_after(MAP, &["a 52 13 fast 3700", "a 48 11 stored 10"]), "a fast 52");
+    assert_eq!(shown_after(MAP, &["a 1 1 wrong 3720", "a 48 11 right 3600"]), "a right 48");
+    assert_eq!(shown_after(MAP, &["a 52 13 fast 3650", "a 48 11 stored 10"]), "a fast 52");
     assert_eq!(shown_after(MAP, &["a 52 13 simulated 9000", "a 48 11 stored 8000"]), "a simulated 52");
 }
 

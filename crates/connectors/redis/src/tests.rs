@@ -136,6 +136,24 @@ fn commands_of_dashboards() {
 }
 
 #[test]
+fn entry_from_the_future_gives_way_to_the_next_row_that_is_on_time() {
+    let server = RedisServer::start();
+    let map = settings(&server, &["HSET truck:{id} v {v}", "ZADD delays {v} {id}", "SET last:{id} {v}"]);
+    let now = weir_core::Clock::wall_unix_us(&SystemClock::default()) / 1_000_000;
+    tokio_run(async {
+        let mut sink = Subtask::open(&map, ROWS, 1, Vec::new()).await;
+        // Ahead; also ahead; too old to be on time; on time; older than that.
+        let rows = [(1, 9000, "1"), (2, 8000, "1"), (3, -9000, "1"), (4, 0, "4"), (5, -10, "4")];
+        for (value, lead, expected) in rows {
+            sink.write(&format!("a {value} {}", now + lead)).await;
+            let reads: [&[&str]; 3] =
+                [&["HGET", "truck:a", "v"], &["ZSCORE", "delays", "a"], &["GET", "last:a"]];
+            assert_eq!(reads.map(|words| server.command(words).concat()), [expected; 3], "row {value}");
+        }
+    });
+}
+
+#[test]
 fn retracted_rows_go_and_null_removes_a_field() {
     let server = RedisServer::start();
     let map = settings(&server, &["HSET truck:{id} v {v} t {t}", "ZADD delays 5 {v}", "SET x:{id} {t}"]);

@@ -1,4 +1,4 @@
--- Writes rows. No row replaces one with a later event time.
+-- Writes rows. No row replaces one with a later event time, unless that is from the future.
 --
 -- The event time of an entry is kept beside it and lives as long:
 --   hash            in the field '~<first field>'
@@ -16,7 +16,7 @@
 --
 -- KEYS     as in open.lua
 -- ARGV     token, life, the field of the subtask, the number of the call, operations, how many removals
---          of the subtask are done with them, and 1 if the sink orders by arrival
+--          of the subtask are done with them, 1 if the sink orders by arrival, and `Present::limits`
 -- Returns  'fenced' with the newest token, 'lost',
 --          or 'ok' with the operations that Redis refused: their numbers from 0, and why
 --
@@ -77,6 +77,15 @@ local function time_of(text)
   return tonumber(text) or 0
 end
 
+local present_after, present_until, lead_max = tonumber(ARGV[8]), tonumber(ARGV[9]), tonumber(ARGV[10])
+-- Whether a stored time is later than the operation, and does not give way as in `Present::displaces`.
+local function outlasts(text)
+  local latest = time_of(text)
+  return latest > limit
+    and not (latest > present_until and present_after < limit and limit <= present_until
+      and limit < latest - lead_max)
+end
+
 local OWNER_FIELD = '~~owner:'
 local function is_owner_field(name)
   return string.sub(name, 1, #OWNER_FIELD) == OWNER_FIELD
@@ -102,7 +111,7 @@ local function is_gone(key, entry)
     return false
   end
   for _, known in ipairs(call('MGET', key .. '~gone:' .. entry, key .. '~gone:')) do
-    if known and time_of(known) > limit then
+    if known and outlasts(known) then
       return true
     end
   end
@@ -112,7 +121,7 @@ end
 -- Whether the entry has a later time, or Redis refuses to say.
 local function is_old(known, key, entry)
   if known then
-    return is_bad(known) or time_of(known) > limit
+    return is_bad(known) or outlasts(known)
   end
   return is_gone(key, entry)
 end
@@ -335,7 +344,7 @@ local function remove_key()
     local fields, is_later = call('HGETALL', key), false
     for field = 1, #fields, 2 do
       local is_time = string.sub(fields[field], 1, 1) == '~' and not is_owner_field(fields[field])
-      is_later = is_later or is_time and time_of(fields[field + 1]) > limit
+      is_later = is_later or is_time and outlasts(fields[field + 1])
     end
     if not is_later then
       call('DEL', key)
@@ -346,7 +355,7 @@ local function remove_key()
       return
     end
     for member = 1, #known, 2 do
-      if not is_owner_field(known[member]) and time_of(known[member + 1]) <= limit then
+      if not is_owner_field(known[member]) and not outlasts(known[member + 1]) then
         call('ZREM', key, known[member])
         call('HDEL', key .. '~times', known[member], OWNER_FIELD .. known[member])
       end

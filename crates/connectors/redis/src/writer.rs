@@ -19,7 +19,7 @@ use weir_connector_api::{
     BadRecord, BufferShare, Gauges, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkState,
     SinkWriter,
 };
-use weir_core::{Batch, Clock, FencingToken, JobId, OperatorUid, Value};
+use weir_core::{Batch, Clock, EventTime, FencingToken, JobId, OperatorUid, Present, Value};
 
 use crate::connect::Believe;
 use crate::failure::REFUSED;
@@ -250,10 +250,11 @@ impl RedisWriter {
     /// calls are done: fewer if it does not answer in time, or has lost earlier rows. It has to be opened
     /// again then.
     async fn send(&mut self, calls: &[Call], refused: &mut Vec<(u32, String)>) -> Result<usize> {
+        let limits = Present::new(EventTime::MIN, self.clock.wall_unix_us()).limits();
         let numbered = |(call, number): (&Call, u64)| {
             let mut cmd = scripts::call(&scripts::WRITE, &[&self.home, &self.tally]);
             cmd.arg(&self.token).arg(&self.life).arg(&self.own).arg(number).arg(call.operations.bytes());
-            cmd.arg(call.removed_count).arg(u8::from(self.is_by_arrival));
+            cmd.arg(call.removed_count).arg(u8::from(self.is_by_arrival)).arg(&limits);
             cmd
         };
         let cmds: Vec<Cmd> = calls.iter().zip(self.number + 1..).map(numbered).collect();

@@ -8,7 +8,7 @@
 
 use arrow_array::BooleanArray;
 use weir_core::batch::{event_time_index, event_time_type};
-use weir_core::{Batch, EventTime};
+use weir_core::{Batch, EventTime, Present};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
 use weir_state::layout::{Column, Layout, RestoredTables};
@@ -16,7 +16,6 @@ use weir_state::{FrozenTable, KeyIds, KeyedMemory, KeyedState, StateTable};
 
 use super::emit_late;
 use crate::last_by_key::forgetting::{Forgetting, Verdict};
-use crate::last_by_key::present::Present;
 
 /// The table of a checkpoint.
 const ARRIVED_KEYS: &str = "arrived-keys";

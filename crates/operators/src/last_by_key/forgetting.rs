@@ -13,11 +13,10 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, ArrayRef};
+use weir_core::Present;
 use weir_core::batch::EventTimeArray;
 use weir_state::keyed::CopiedColumns;
 use weir_state::{Expiry, KeyedColumns};
-
-use super::present::Present;
 
 /// How a row is treated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,6 +8,7 @@ use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, ArrayRef, PrimitiveArray, RecordBatch};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{DataType, Schema, SchemaRef, SortOptions, TimeUnit};
+use weir_core::Present;
 use weir_core::batch::event_time_index;
 use weir_expr::order_item;
 use weir_operator_api::{OperatorError, Result};
@@ -15,7 +16,6 @@ use weir_state::keyed::CopiedColumns;
 use weir_state::{ByteColumn, WordRows};
 
 use super::forgetting::Verdict;
-use super::present::Present;
 
 /// The columns of the order, and the newest values of each key.
 pub(super) struct Order {

@@ -241,3 +241,12 @@ fn rows_that_come_again_after_a_rollback_are_not_late_by_the_watermark_of_the_ol
     new.run("rows b 2 6 0");
     assert_eq!(again(&mut new).len(), 2);
 }
+
+#[test]
+fn row_from_the_future_does_not_come_again_once_it_has_given_way() {
+    // The fake clock starts at 1704067200.
+    let mut runner = runner(APPEND, 8);
+    runner.run("rows a 1 1800000000\nrows a 2 1704067200\nrows a 3 1704067190");
+    let rows = again(&mut runner);
+    assert!(matches!(&rows[..], [only] if only.contains("a 2 ")), "{rows:?}");
+}

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
+use weir_core::Present;
 use weir_graph::updating::TopN;
 use weir_state::keyed::{CopiedColumns, NO_ROW};
 use weir_state::layout::Column;
@@ -35,6 +36,8 @@ pub(super) struct ShortLists {
     /// The ranks after `offset` and up to `end` are shown.
     offset: usize,
     end: usize,
+    /// Only if each list is the latest row by event time.
+    present: Option<Present>,
 }
 
 /// A row of a list that is being changed.
@@ -85,7 +88,14 @@ struct Candidates {
 impl ShortLists {
     pub(super) fn new(format: Arc<RowFormat>, top: &TopN) -> Self {
         let (offset, end) = (top.offset as usize, top.end() as usize);
-        ShortLists { format, lists: ByteColumn::default(), thresholds: Vec::new(), offset, end }
+        ShortLists {
+            format,
+            lists: ByteColumn::default(),
+            thresholds: Vec::new(),
+            offset,
+            end,
+            present: None,
+        }
     }
 
     fn entries(&self, id: u32) -> impl Iterator<Item = (Order<'_>, &[u8])> {
@@ -105,7 +115,7 @@ impl ShortLists {
         let mut found = Candidates { firsts: Vec::new(), next: vec![NO_ROW; ids.len()] };
         for (row, id) in (0u32..).zip(ids) {
             let threshold = self.thresholds[*id as usize];
-            if threshold == OPEN || orders.get(row as usize).prefix <= threshold {
+            if threshold == OPEN || self.present.is_some() || orders.get(row as usize).prefix <= threshold {
                 match std::mem::replace(&mut last_rows[*id as usize], row) {
                     NO_ROW => found.firsts.push((*id, row)),
                     before => found.next[before as usize] = row,
@@ -130,9 +140,13 @@ impl ShortLists {
                     true => new.0 < other || (wins_ties && new.0 == other),
                     false => new.0.prefix < other.prefix,
                 };
+                let displaces = |other: Order<'_>| {
+                    let (time, latest) = (new.0.descending_time(), other.descending_time());
+                    self.present.is_some_and(|present| present.displaces(time, latest))
+                };
                 if entries.len() - start < self.end {
                     entries.push(new);
-                } else if !is_before(entries[entries.len() - 1].0) {
+                } else if !is_before(entries[entries.len() - 1].0) && !displaces(entries[start].0) {
                     continue;
                 }
                 let list = &mut entries[start..];
@@ -201,6 +215,10 @@ impl Lists for ShortLists {
             columns.contents.set(id, list);
         }
         Ok(Vec::new())
+    }
+
+    fn note_present(&mut self, present: Present) {
+        self.present = Some(present);
     }
 
     fn shown(&self, id: u32) -> impl Iterator<Item = Ranked<'_>> {

@@ -115,6 +115,22 @@ proptest! {
 }
 
 #[test]
+fn latest_row_from_the_future_gives_way_only_in_a_deduplication() {
+    let last_change = |ties: &str, rows: &str| {
+        let settings =
+            format!("kind: top_n, partition: [k], order_by: [t DESC], changes: full, ties: {ties}");
+        let transcript = transcript(APPENDING, &settings, &format!("wm 90\nrows {rows}\nend"));
+        transcript.lines().rfind(|line| line.contains("main +")).expect("a row leaves").to_owned()
+    };
+    for between in [" | ", "\nclock 1\nrows "] {
+        let rows = ["a 1 1800000000", "a 2 80", "a 3 100", "a 4 99"];
+        assert!(last_change("last", &rows[..2].join(between)).contains("a 1 "), "it is behind the watermark");
+        assert!(last_change("last", &rows.join(between)).contains("a 3 100"));
+        assert!(last_change("first", &rows.join(between)).contains("a 1 "));
+    }
+}
+
+#[test]
 fn only_the_difference_leaves() {
     let settings = "kind: top_n, order_by: [v DESC NULLS FIRST], limit: 2";
     let script = "rows a 1 1 0 | b 2 1 0 | c 3 1 0\nclock 1\nrows c 3 1 1 | c 3 1 2 | z 1 1 3\nclock 1\n\
