@@ -101,7 +101,10 @@ pub fn create(strategy: &WatermarkStrategy, context: &OperatorContext) -> Result
         slowest: None,
         stalled_us: 0,
         splits: Layout::shared("splits", split_columns()),
-        ended: Layout::shared("ended", vec![Column::new("watermark_unix_us", DataType::Int64)]),
+        ended: Layout::shared(
+            "ended",
+            vec![Column::new("watermark_unix_us", DataType::Int64), punctual_column()],
+        ),
     }))
 }
 
@@ -390,7 +393,17 @@ fn split_columns() -> Vec<Column> {
         Column::new("waited_us", DataType::Int64),
         Column::new("gave_rows", DataType::Boolean),
         Column::new("is_idle", DataType::Boolean),
+        punctual_column(),
     ]
+}
+
+/// The last column of both tables. Weir 0.3 skips an unknown column only if it has such a prefix.
+fn punctual_column() -> Column {
+    Column::optional("marks.is_punctual", DataType::Boolean)
+}
+
+fn read_punctuality(rows: &StateRows) -> impl Iterator<Item = bool> {
+    rows.columns[rows.columns.len() - 1].as_boolean().iter().map(|is_punctual| is_punctual == Some(true))
 }
 
 fn read_splits(rows: &StateRows) -> impl Iterator<Item = SplitState> {
@@ -487,7 +500,7 @@ impl Operator for Watermark {
         Ok(Progress::Done)
     }
 
-    /// Six numbers per split.
+    /// Seven values per split.
     fn snapshot(&mut self) -> Result<Vec<StateTable>> {
         let (splits, ended) = self.tracker.snapshot();
         let numbers = |number: fn(&SplitState) -> i64| -> ArrayRef {
@@ -497,6 +510,9 @@ impl Operator for Watermark {
             Arc::new(splits.iter().map(|split| Some(flag(split))).collect::<BooleanArray>())
         };
         let indexes = splits.iter().map(|split| split.index.map(|index| index.0)).collect::<UInt32Array>();
+        let guard = self.guard.as_ref();
+        let is_punctual =
+            |split: &SplitState| Some(guard.is_some_and(|guard| guard.is_punctual(split.index)));
         let columns = vec![
             Arc::new(indexes) as ArrayRef,
             numbers(|split| split.watermark.0),
@@ -504,8 +520,12 @@ impl Operator for Watermark {
             numbers(|split| split.waited_us),
             flags(|split| split.gave_rows),
             flags(|split| split.is_idle),
+            Arc::new(splits.iter().map(is_punctual).collect::<BooleanArray>()),
         ];
-        let ended = self.ended.shared_table(vec![Arc::new(Int64Array::from(vec![ended.0]))])?;
+        let ended = self.ended.shared_table(vec![
+            Arc::new(Int64Array::from(vec![ended.0])) as ArrayRef,
+            Arc::new(BooleanArray::from(vec![guard.is_some_and(ArrivalGuard::is_finished_punctual)])),
+        ])?;
         Ok(vec![self.splits.shared_table(columns)?, ended])
     }
 
@@ -520,8 +540,14 @@ impl Operator for Watermark {
             tables.iter_mut().try_for_each(|table| forget_clocks(table, latest))?;
         }
         let mut restored = RestoredTables::new(tables);
-        let splits = restored.take(&self.splits)?.iter().flat_map(read_splits).collect();
+        let stored = restored.take(&self.splits)?;
+        let splits: Vec<SplitState> = stored.iter().flat_map(read_splits).collect();
         let ended = restored.take(&self.ended)?;
+        if let Some(guard) = &mut self.guard {
+            let judged = splits.iter().zip(stored.iter().flat_map(read_punctuality));
+            let punctual = judged.filter_map(|(split, is_punctual)| is_punctual.then_some(split.index));
+            guard.restore(punctual.collect(), ended.iter().flat_map(read_punctuality).any(|is_so| is_so));
+        }
         let ended =
             ended.iter().flat_map(|rows| rows.columns[0].as_primitive::<Int64Type>().values().iter()).max();
         self.tracker.restore(splits, EventTime(ended.copied().unwrap_or(i64::MIN)));

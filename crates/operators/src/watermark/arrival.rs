@@ -4,7 +4,7 @@
 //! A row arrived when its column `arrival_time` says, or else when its source has noted, or else now. The
 //! wall clock caps the first two, since producers can set them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow_array::builder::BooleanBufferBuilder;
@@ -59,6 +59,9 @@ pub struct ArrivalGuard {
     splits: BTreeMap<Option<SplitIndex>, SplitClocks>,
     /// The lead of the split that was finished last. Small files could not each learn their own.
     inherited: Option<CommonLead>,
+    /// The splits that were punctual at the restored checkpoint, and whether the finished ones were.
+    punctual_before: BTreeSet<Option<SplitIndex>>,
+    finished_were_punctual: bool,
 }
 
 impl ArrivalGuard {
@@ -75,6 +78,8 @@ impl ArrivalGuard {
             clock: context.clock.clone(),
             splits: BTreeMap::new(),
             inherited: None,
+            punctual_before: BTreeSet::new(),
+            finished_were_punctual: false,
         }))
     }
 
@@ -136,6 +141,23 @@ impl ArrivalGuard {
         }
     }
 
+    /// Whether a split is punctual, for a checkpoint.
+    pub fn is_punctual(&self, split: Option<SplitIndex>) -> bool {
+        let known = self.splits.get(&split).map(|known| known.lead.is_punctual());
+        known.unwrap_or_else(|| self.punctual_before.contains(&split))
+    }
+
+    /// Whether the split that finished last was punctual.
+    pub fn is_finished_punctual(&self) -> bool {
+        self.inherited.as_ref().map_or(self.finished_were_punctual, CommonLead::is_punctual)
+    }
+
+    /// Takes both from a checkpoint.
+    pub fn restore(&mut self, punctual: BTreeSet<Option<SplitIndex>>, finished_were_punctual: bool) {
+        self.punctual_before = punctual;
+        self.finished_were_punctual = finished_were_punctual;
+    }
+
     /// What a split begins with, whose first rows in this run of the task are these.
     fn begin_split(&self, rows: &TimedRows, tracker: &WatermarkTracker) -> Result<SplitClocks> {
         let now_us = self.clock.wall_unix_us();
@@ -152,9 +174,9 @@ impl ArrivalGuard {
         let arrival_us = capped(arrival_times(&rows.batch, self.column, has_arrival_times)?.get(0), now_us);
         let resumed = |reached_us| CommonLead::resumed(self.tolerance_us, reached_us, arrival_us);
         let lead = own_us
-            .map(resumed)
+            .map(|reached_us| resumed(reached_us).with_punctuality(self.is_punctual(rows.batch.split)))
             .or_else(|| self.inherited.clone())
-            .or_else(|| finished_us.map(resumed).map(CommonLead::inherited))
+            .or_else(|| Some(resumed(finished_us?).with_punctuality(self.finished_were_punctual).inherited()))
             .unwrap_or_else(|| CommonLead::new(self.tolerance_us));
         Ok(SplitClocks { lead, has_arrival_times })
     }

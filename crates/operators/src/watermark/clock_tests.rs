@@ -194,6 +194,25 @@ fn fast_clock_that_reports_alone_after_restarts_is_not_followed() {
     }
 }
 
+#[test]
+fn two_fast_clocks_that_report_alone_after_restarts_are_not_followed_in_a_split_that_was_punctual() {
+    let keyed = WatermarkStrategy { sender_key: vec!["received".to_owned()], ..strategy() };
+    let day = vec![format!("{NOW} 1"); 600].join(" | ");
+    let night = vec![format!("{0} 2 | {0} 3", NOW + 9000); 300].join(" | ");
+    for (ending, split) in [("", 0), ("split finish 0", 1)] {
+        let mut subtask = Subtask::new(&keyed);
+        subtask.run(&format!("split add 0\nrows#0 {day}\n{ending}"));
+        for _ in 0..2 {
+            let tables = subtask.runner.snapshot();
+            subtask = Subtask::new(&keyed);
+            subtask.runner.restore(tables, EventTime::MIN).expect("the state fits");
+            subtask.run(&format!("split add {split}"));
+        }
+        let script = format!("rows#{split} {night}\nclock 5\nrows#{split} {} 1", NOW + 1);
+        assert_eq!(subtask.run(&script), Some(NOW + 1), "split {split}");
+    }
+}
+
 fn advancing() -> Subtask {
     Subtask::new(&WatermarkStrategy { advance_when_idle: Some(60 * SECOND), ..strategy() })
 }

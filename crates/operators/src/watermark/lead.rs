@@ -8,7 +8,8 @@
 //! **Invariant**: no single sender moves the time beyond its arrival. Successive rows of one sender count as
 //! one. Following a lead wrongly loses rows, while following it late only delays results.
 //!
-//! Checkpoints keep nothing of this. [`CommonLead::resumed`] derives it from the restored watermark.
+//! Checkpoints keep only whether a split was punctual. [`CommonLead::resumed`] derives the rest from the
+//! restored watermark.
 
 use std::collections::VecDeque;
 
@@ -18,7 +19,7 @@ const WITNESS_COUNT: usize = 4;
 const CREDIT_MIN: u32 = 8;
 /// More than the reports that a few devices store while they are offline, or send alone in a night.
 const CREDIT_MAX: u32 = 2048;
-/// A restore cannot tell a punctual split from one in local time that has been silent for long.
+/// That of a restored split which is not known to be punctual. It may be in local time, and have been silent.
 const CREDIT_RESUMED: u32 = 256;
 /// The credit of a punctual row. An early row costs 1, so more than four in five must be early.
 const CREDIT_PER_ROW: u32 = 4;
@@ -78,6 +79,26 @@ impl Rise {
     }
 }
 
+/// Successive rows that are more than a day beyond the time that was followed.
+#[derive(Clone, Copy, Debug, Default)]
+struct Leap {
+    rise: Rise,
+    row_count: u32,
+    last_sender: Option<u64>,
+}
+
+impl Leap {
+    /// Notes one more. Returns whether a simulation has skipped ahead.
+    fn is_confirmed_by(&mut self, row: RowTimes, tolerance_us: i64) -> bool {
+        let is_other_sender = row.sender.is_none() || row.sender != self.last_sender;
+        self.last_sender = row.sender;
+        if is_other_sender && self.rise.goes_on(row.lead_us, tolerance_us) {
+            self.row_count = self.row_count.saturating_add(1);
+        }
+        self.row_count >= CREDIT_MAX
+    }
+}
+
 /// Whether the rows of a split have a lead in common, and how far they have come with it.
 #[derive(Clone, Debug)]
 pub struct CommonLead {
@@ -92,6 +113,7 @@ pub struct CommonLead {
     run: Option<EarlyRun>,
     /// Present from when the split has its full credit until it has none.
     rise: Option<Rise>,
+    leap: Option<Leap>,
 }
 
 impl CommonLead {
@@ -105,6 +127,7 @@ impl CommonLead {
             witnesses: VecDeque::new(),
             run: None,
             rise: None,
+            leap: None,
         }
     }
 
@@ -113,6 +136,20 @@ impl CommonLead {
     pub fn resumed(tolerance_us: i64, reached_us: i64, arrival_us: i64) -> Self {
         let credit = if reached_us - arrival_us > tolerance_us { 0 } else { CREDIT_RESUMED };
         CommonLead { credit, reached_us, followed_us: reached_us, ..CommonLead::new(tolerance_us) }
+    }
+
+    /// The same, for a split of which a checkpoint says whether it [was punctual](CommonLead::is_punctual).
+    pub fn with_punctuality(self, was_punctual: bool) -> Self {
+        if was_punctual {
+            CommonLead { credit: CREDIT_MAX, rise: Some(Rise::default()), ..self }
+        } else {
+            self
+        }
+    }
+
+    /// Whether only a lead that keeps rising would be followed.
+    pub fn is_punctual(&self) -> bool {
+        self.rise.is_some()
     }
 
     /// That of the split which follows this one, like the next file. Its rows may be older than these.
@@ -130,6 +167,7 @@ impl CommonLead {
         }
         self.reached_us = self.reached_us.max(reached_us);
         self.run = None;
+        self.leap = None;
     }
 
     /// Judges the next row, while the wall clock shows `now_us`.
@@ -150,8 +188,14 @@ impl CommonLead {
     /// Counts a row with a lead. Returns how far time has come, if the split is ahead as a whole.
     #[inline]
     fn follow(&mut self, row: RowTimes, now_us: i64) -> Option<i64> {
-        if row.arrival_us + row.lead_us > now_us.max(self.followed_us).saturating_add(LEAP_MAX_US) {
-            return None;
+        if row.arrival_us + row.lead_us <= now_us.max(self.followed_us).saturating_add(LEAP_MAX_US) {
+            self.leap = None;
+        } else {
+            // Only a split that is ahead of the wall clock already can be a simulation that skips days.
+            let may_skip = self.followed_us > now_us.saturating_add(self.tolerance_us);
+            if !may_skip || !self.leap.get_or_insert_default().is_confirmed_by(row, self.tolerance_us) {
+                return None;
+            }
         }
         if row.sender.is_some() && self.witnesses.back().is_some_and(|last| last.sender == row.sender) {
             self.witnesses.pop_back();

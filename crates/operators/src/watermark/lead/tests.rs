@@ -97,6 +97,29 @@ fn simulation_is_followed_for_days_and_its_stray_row_is_not() {
     assert_eq!(judged(&mut CommonLead::new(TOLERANCE), &rows).0, 48 * HOUR);
 }
 
+/// A simulation that is three days ahead of the wall clock, which stands at 0.
+fn after_three_simulated_days() -> CommonLead {
+    let mut lead = CommonLead::new(TOLERANCE);
+    assert_eq!(judged(&mut lead, &arrived_at(0, fleet(&[0; 4], 0..72 * 120 + 1))).0, 72 * HOUR);
+    lead
+}
+
+#[test]
+fn simulation_that_skips_a_weekend_is_followed_again() {
+    let monday = sent_by(&[1, 2, 3, 4], arrived_at(0, fleet(&[120 * HOUR; 4], 0..601)));
+    assert_eq!(judged(&mut after_three_simulated_days(), &monday), (125 * HOUR, CREDIT_MAX as usize - 1));
+}
+
+#[test]
+fn wrong_dates_are_no_skip_of_a_simulation() {
+    let alone = sent_by(&[1], arrived_at(0, fleet(&[YEAR], 0..3000)));
+    let among_others = arrived_at(0, fleet(&[YEAR, YEAR, 72 * HOUR], 0..3000));
+    let steady = sent_by(&[1, 2], fleet(&[YEAR; 2], 0..3000));
+    for rows in [alone, among_others, steady] {
+        assert!(judged(&mut after_three_simulated_days(), &rows).0 < 100 * HOUR);
+    }
+}
+
 #[test]
 fn no_leap_of_more_than_a_day_is_followed() {
     let rows = fleet(&[YEAR; 20], 0..121);
