@@ -114,3 +114,22 @@ fn session_goes_on_through_a_change_of_the_clocks_and_has_local_bounds() {
     let trips = succeed(command(&["sql", "-e", &script]));
     assert!(trips.contains("2 01:59 03:06"), "{trips}");
 }
+
+/// Berlin's clocks show 02:10 at both reports, which are an hour apart.
+#[test]
+fn sessions_in_the_repeated_hour_share_their_bounds_and_differ_in_their_first_instant() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let input = written(directory.path(), "in.csv", "1792887000000\n1792890600000\n");
+    let script = format!(
+        "SET 'table.local-time-zone' = 'Europe/Berlin';
+         CREATE TABLE reports (ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t)
+           WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'csv');
+         SELECT CONCAT_WS(' ', CAST(COUNT(DISTINCT window_start) AS STRING),
+             CAST(COUNT(DISTINCT began) AS STRING)) AS starts
+           FROM (SELECT window_start, MIN(t) AS began
+             FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE)
+             GROUP BY window_start, window_end)"
+    );
+    let starts = succeed(command(&["sql", "-e", &script]));
+    assert!(starts.contains("1 2"), "{starts}");
+}
