@@ -16,6 +16,7 @@ mod running_time;
 mod single_reader;
 mod state;
 mod stored_steps;
+mod unfollowed;
 mod value_forms;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ pub(crate) use self::single_reader::detached_snapshots;
 use self::state::judge;
 pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
 pub(crate) use self::stored_steps::{keep_stored_steps, take_keep_steps};
+pub(crate) use self::unfollowed::only_followed;
 use super::claims::OutputClaims;
 use super::master::CoordinatorContext;
 use super::preflight::{preflight, store_risk};

@@ -11,7 +11,8 @@ use crate::job::launch::{self, NotLaunched};
 use crate::job::master::CoordinatorContext;
 use crate::job::request_key::RequestKey;
 use crate::job::submit::{
-    PreparedJob, RestorePoint, RestoreRequest, examine, prepare, repeated_output, taken_sessions,
+    PreparedJob, RestorePoint, RestoreRequest, examine, only_followed, prepare, repeated_output,
+    taken_sessions,
 };
 use crate::job::table::NotAdmitted;
 use crate::meta::Origin;
@@ -46,7 +47,7 @@ pub(super) async fn check(
     if let Some(taken) = name_conflict(&graph, context) {
         return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(vec![taken]));
     }
-    let graph = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
+    let graph = match sealed(graph, Owner::Job, context.meta.as_ref()).await.and_then(only_followed) {
         Ok(graph) => graph,
         Err(all) => return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(all)),
     };
@@ -78,7 +79,7 @@ pub(super) async fn verdicts(
     context: &CoordinatorContext,
 ) -> Result<v1::CheckJobResponse, Status> {
     let (graph, request) = read(request)?;
-    let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
+    let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await.and_then(only_followed) {
         Ok(graph) => examine(graph, request, context).await,
         Err(problems) => Err(problems),
     };

@@ -14,7 +14,8 @@ use super::{NamedJobs, to_its_end};
 use crate::feature_level;
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
 use crate::job::submit::{
-    in_form_of, repeated_output, taken_sessions, whole_job, with_functions, without_old_ttl_keys,
+    in_form_of, only_followed, repeated_output, taken_sessions, whole_job, with_functions,
+    without_old_ttl_keys,
 };
 use crate::named::{
     Rejection, Succession, check_connectors, check_forgotten, choose_succession, effects_of_discard,
@@ -316,7 +317,11 @@ impl NamedJobs {
     /// With its functions, and its secrets sealed. Those of a stored revision are sealed already.
     async fn completed(&self, graph: v1::JobGraph, is_stored: bool) -> Result<v1::JobGraph, Vec<Problem>> {
         let (owner, meta) = (Owner::NamedJob { has_standby: self.site.is_some() }, &self.context.meta);
-        let graph = if is_stored { graph } else { sealing::sealed(graph, owner, meta.as_ref()).await? };
+        let graph = if is_stored {
+            graph
+        } else {
+            sealing::sealed(only_followed(graph)?, owner, meta.as_ref()).await?
+        };
         with_functions(graph, &self.context).await
     }
 

@@ -195,12 +195,6 @@ impl TableRules for MysqlTables {
         let table = draft.table;
         let mut names = ["database-name", "table-name"].into_iter().filter_map(|key| table.option(key));
         set_columns(draft, read, names.any(|name| name.contains(['.', '[', '|', '?', '*', '+', '\\'])));
-        let is_on = |key| table.option(key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        if is_on("strict-booleans") && !is_on("strict-booleans-by-default") {
-            let reason = "a declared BOOLEAN is true for any number but 0: remove the option, and declare \
-                          the column as TINYINT if its numbers matter";
-            return Err(table.wrong("strict-booleans", reason));
-        }
         let url = driver_options(table)?;
         if let Some(zone) = &url.zone {
             draft.set(TIME_ZONE.name, text(zone));

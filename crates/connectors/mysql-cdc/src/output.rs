@@ -156,10 +156,10 @@ mod tests {
     use weir_testkit::source_contract::{context, lines};
 
     use super::*;
-    use crate::options::STRICT_BY_DEFAULT;
+    use crate::options::{STRICT_BOOLEANS, STRICT_BY_DEFAULT};
 
     /// Reads the flags 0, 1 and 2 as a type that is guessed or declared.
-    fn read(declared: &str, is_guessed: bool) -> Result<Vec<String>> {
+    fn read(declared: &str, is_guessed: bool, stored: Option<&str>) -> Result<Vec<String>> {
         weir_connector_kit::secret::trust_jobs();
         let settings = Value::from([
             ("hostname", "127.0.0.1".into()),
@@ -170,7 +170,8 @@ mod tests {
             ("schema", Value::List(vec![format!("flag {declared}").as_str().into()])),
             (STRICT_BY_DEFAULT, is_guessed.into()),
         ]);
-        let settings = settings.as_map().expect("a map").clone();
+        let mut settings = settings.as_map().expect("a map").clone();
+        settings.extend(stored.map(|word| (STRICT_BOOLEANS.to_owned(), word.into())));
         let parsed = Arc::new(weir_connector_api::checked(&settings, SourceSettings::read)?);
         let (mut output, _) =
             Output::new(parsed, vec![Position::default()], &context(&settings, Vec::new(), 1, 10))?;
@@ -183,9 +184,14 @@ mod tests {
 
     #[test]
     fn each_advice_of_a_strict_boolean_ends_in_right_rows() {
-        let stop = read("BOOLEAN", true).expect_err("2 is no boolean");
+        let stop = read("BOOLEAN", true, None).expect_err("2 is no boolean");
         assert!(stop.message.contains(STRICT_FIX), "{stop}");
-        assert_eq!(read("TINYINT", true).expect("reads"), ["0", "1", "2"]);
-        assert_eq!(read("BOOLEAN", false).expect("reads"), ["false", "true", "true"]);
+        assert_eq!(read("TINYINT", true, None).expect("reads"), ["0", "1", "2"]);
+        assert_eq!(read("BOOLEAN", false, None).expect("reads"), ["false", "true", "true"]);
+    }
+
+    #[test]
+    fn stored_job_that_has_accepted_the_guess_goes_on() {
+        assert_eq!(read("BOOLEAN", true, Some("false")).expect("reads"), ["false", "true", "true"]);
     }
 }

@@ -138,7 +138,9 @@ impl SourceSettings {
             ignores_log_filters: own.value::<&str>("log_filters") == "ignore",
             trusts_migrations: own.value::<&str>("migrations") == "trust",
             verify_interval: own.value("verify_interval"),
-            has_strict_booleans: own.value(STRICT_BY_DEFAULT),
+            // The user of a stored job with `false` has accepted the guess.
+            has_strict_booleans: own.value::<bool>(STRICT_BY_DEFAULT)
+                && settings.boolean(STRICT_BOOLEANS) != Some(false),
             may_have_hex_geometries: settings.boolean(JSON_GEOMETRIES) == Some(false),
             is_time_ordered: own.value("time_ordered"),
             page_rows: own.value("page_rows"),
