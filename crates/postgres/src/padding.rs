@@ -43,13 +43,14 @@ impl Padding {
         if self.is_demanded {
             return Err(refused(format!(
                 "the column '{column}' is always read without its padding: remove 'char-padding' (in YAML \
-                 'char_padding'), use RPAD where you need the blanks, and rebuild the job if it has state"
+                 'char_padding'), use RPAD where you need the blanks, and start the job without state"
             )));
         }
         if self.trimmed_in_state.as_ref().is_some_and(|names| names.iter().all(|name| name != column)) {
             return Err(refused(format!(
                 "the column '{column}' is read without its padding, but Weir 0.3 may have left padded values \
-                 in the job's state or keys: run `weir apply --rebuild`, or start the job without state"
+                 in the job's state or keys: empty its outputs and start it without state (`weir apply \
+                 --fresh`), or run `weir apply --rebuild` if all its sinks have keys and it has no jdbc scan"
             )));
         }
         Ok(())
