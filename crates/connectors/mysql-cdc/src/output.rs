@@ -146,8 +146,9 @@ impl Output {
 fn hex_in_state(column: &str) -> OperatorError {
     not_ready(
         format!("the geometries of '{column}' are read as JSON, but the job may have them in hexadecimal"),
-        "remove 'json_geometries' if it is set, then empty the job's outputs and start it without state (`weir \
-         apply --fresh`), or run `weir apply --rebuild` if all its sinks have keys and it has no jdbc scan",
+        "remove 'json_geometries' if it is set, then empty the job's outputs and start it without state \
+         (`weir apply --fresh`), or run `weir apply --rebuild` if all its sinks have keys and it has no \
+         jdbc scan",
     )
 }
 
