@@ -8,7 +8,8 @@
 //! the order of arrival; with `ties: first` it is the one that came first, as in Flink.
 //!
 //! Most keys have had their first row. They go to disk when memory does not hold them. Candidates stay in
-//! memory: there are only as many as keys that came since the watermark.
+//! memory: there are only as many as keys that came since the watermark. Before the first watermark,
+//! [`backlog`] bounds them.
 
 use std::sync::Arc;
 
@@ -27,10 +28,12 @@ use weir_state::{ByteSlices, FrozenTable, KeyIds, KeyedColumns, KeyedMemory, Key
 use crate::correction::replay::{KeyStates, Replayable, states_of};
 use crate::long_rows::BATCH_BYTES;
 
+mod backlog;
 mod by_arrival;
 mod candidates;
 mod key_sessions;
 
+use backlog::{Backlog, CANDIDATE_BYTES_MAX};
 use candidates::{CandidateCodec, Firsts};
 
 /// The tables of a checkpoint.
@@ -39,11 +42,11 @@ const FIRST_ROWS: &str = "first-rows";
 
 /// Builds the operator of one subtask.
 pub fn create(first: &descriptor::FirstByKey, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    let keys = KeyIds::new(&first.key, &context.inputs[0])?;
     if first.processing_time {
-        let keys = KeyIds::new(&first.key, &context.inputs[0])?;
         return Ok(Box::new(by_arrival::FirstByArrival::new(keys, first.state_ttl, context)?));
     }
-    Ok(by_event_time(first, context)?)
+    Ok(Box::new(Backlog::new(by_event_time(first, context)?, CANDIDATE_BYTES_MAX, keys.columns(), context)?))
 }
 
 /// Builds the operator for which the earliest row is first.

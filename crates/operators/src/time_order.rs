@@ -34,7 +34,7 @@ use crate::planted::LATE_ROW_COUNTED;
 use crate::window_rows::split_late;
 
 /// The table of a checkpoint.
-const WAITING_ROWS: &str = "waiting-rows";
+pub(crate) const WAITING_ROWS: &str = "waiting-rows";
 /// A run gets a smaller batch when less than one part in this many of its rows still wait. Otherwise one row
 /// from the far future would keep all others in memory.
 const SPARSE_PART: usize = 8;

@@ -279,6 +279,45 @@ fn keys_on_disk_cost_next_to_no_memory_and_stay_known() {
 }
 
 #[test]
+fn rows_before_the_first_watermark_go_to_disk_and_give_the_same_first_rows() {
+    for (state_ttl, ties_by_arrival) in [(None, false), (None, true), (Some(700), false), (Some(700), true)] {
+        let make = |inner_bytes_max: usize| {
+            let (mut context, clock) = context(vec![schema(INPUT)], schema(INPUT));
+            context.batch_rows = 100;
+            let key = vec!["k".to_owned()];
+            let first = FirstByKey { key, state_ttl, processing_time: false, ties_by_arrival };
+            let inner = super::by_event_time(&first, &context).expect("the key exists");
+            let operator =
+                super::Backlog::new(inner, inner_bytes_max, &[0], &context).expect("it has a time");
+            Runner::new(Box::new(operator), &context, clock)
+        };
+        let (mut plain, mut bounded, mut restored) = (make(usize::MAX), make(4096), make(4096));
+        for runner in [&mut plain, &mut bounded] {
+            for round in 0..20 {
+                let row = |n: i64| {
+                    format!("k{} {} {}us", n % 2000, 4000 - n, n * 7 % 2000 + n / 2000 * (n % 3) * 500)
+                };
+                let text: Vec<String> = (200 * round..200 * (round + 1)).map(row).collect();
+                runner.batch(0, Batch::new(read_rows(&schema(INPUT), &text.join("\n")), 0));
+                runner.operator().spill().expect("the store is there");
+            }
+        }
+        assert!(bounded.operator().state_bytes() < plain.operator().state_bytes() / 2);
+        restored.restore(bounded.snapshot(), EventTime::MIN).expect("the state fits");
+        let [plain, bounded, restored] = [plain, bounded, restored].map(|mut runner| {
+            let transcript = runner.run("wm 1000us\nwm max");
+            assert_eq!(transcript.matches("  wm ").count(), 2);
+            let rows = transcript.lines().filter(|line| line.starts_with("  main k"));
+            let mut rows: Vec<String> = rows.map(str::to_owned).collect();
+            rows.sort();
+            rows
+        });
+        assert_eq!(plain.len(), if state_ttl.is_some() { 2667 } else { 2000 });
+        assert_eq!((&bounded, &restored), (&plain, &plain));
+    }
+}
+
+#[test]
 fn full_disk_leaves_keys_in_memory() {
     let (mut context, clock) = context(vec![schema(INPUT)], schema(INPUT));
     let full =
