@@ -23,9 +23,7 @@ pub(super) fn outdated(step: &Step<'_>, old: &Lineage<'_>, new: &Lineage<'_>) ->
         return Some(format!("its '{name}' has changed, and the new place would lack the earlier rows"));
     }
     let moved = |uid: &String| {
-        let (was, is) = (old.step(uid)?.operator, new.step(uid)?.operator);
-        let is_read = |name: &str| [was, is].iter().all(|of| of.output.field_with_name(name).is_ok());
-        if let Some(path) = changed_zone(&was.settings, &is.settings, is_read) {
+        if let Some(path) = rezoned_time(old.step(uid)?, new.step(uid)?) {
             return Some(format!(
                 "it has rows for which '{uid}' read '{path}' in another zone, if its texts have no offset"
             ));
@@ -53,7 +51,13 @@ pub(super) fn changed_location(before: &Step<'_>, step: &Step<'_>) -> Option<&'s
 }
 
 /// The path of a timestamp whose texts without an offset a source reads in another zone than before.
-/// `is_read` says whether both versions of the source have a column.
+pub(super) fn rezoned_time(before: &Step<'_>, source: &Step<'_>) -> Option<String> {
+    let (was, is) = (before.operator, source.operator);
+    let is_read = |name: &str| [was, is].iter().all(|of| of.output.field_with_name(name).is_ok());
+    changed_zone(&was.settings, &is.settings, is_read)
+}
+
+/// As [`rezoned_time`]. `is_read` says whether both versions of the source have a column.
 fn changed_zone(
     was: &BTreeMap<String, Value>,
     is: &BTreeMap<String, Value>,
@@ -63,7 +67,10 @@ fn changed_zone(
         Some(Value::Map(zones)) => zones.clone(),
         _ => BTreeMap::new(),
     });
-    let mut changed = was.keys().chain(is.keys()).filter(|path| was.get(*path) != is.get(*path));
+    // A timestamp without a zone is read in UTC.
+    let utc = Value::from("UTC");
+    let differs = |path: &&String| was.get(*path).unwrap_or(&utc) != is.get(*path).unwrap_or(&utc);
+    let mut changed = was.keys().chain(is.keys()).filter(differs);
     changed.find(|path| is_read(path) || path.split('.').next().is_some_and(&is_read)).cloned()
 }
 

@@ -26,7 +26,7 @@ use super::derived_ttl::is_relay;
 use super::growth::can_count_running_time;
 use super::lineage::{Lineage, Step, Stream, family, is_finer};
 use super::meaning::{Digest, Meaning, digest};
-use super::outdated::{changed_location, outdated};
+use super::outdated::{changed_location, outdated, rezoned_time};
 use super::padding::{PaddedColumn, Reach, reach};
 use super::places::{Unions, rivals};
 use super::{notation_of, operator_changes};
@@ -303,6 +303,7 @@ impl Judge<'_> {
         }
         if step.kind == OperatorKind::Source {
             self.location(before);
+            self.zone(before);
         }
         if before.keeping().is_some() {
             return self.kept_results(before);
@@ -394,6 +395,16 @@ impl Judge<'_> {
                 "its '{name}' has changed, and it goes on from the positions that it has there. If this is \
                  other data, the state mixes both: to read it from its start, give the source a new uid (in \
                  SQL, the table a new name)"
+            ));
+        }
+    }
+
+    fn zone(&mut self, before: &Step<'_>) {
+        if let Some(path) = rezoned_time(before, self.step) {
+            self.warn(format!(
+                "it reads '{path}' in another zone than before, if its texts have no offset, and earlier \
+                 rows keep their times: name the earlier zone in 'time_zones' (in SQL, \
+                 'weir.source.time_zones'), or read all rows again"
             ));
         }
     }

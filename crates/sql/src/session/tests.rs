@@ -37,7 +37,7 @@ const SETTINGS: &str = "\
     brokers commands compression convert delimiter delivery end fields fold_updates format group header \
     headers idempotency_key item_delimiter key key_format key_in_value label metadata not_in_value null path \
     offset_reset partition_by properties recursive roll_bytes rows schema_registry split_bytes start \
-    timestamp timestamps topic upsert url watch needed_rows table user";
+    timestamp timestamps topic upsert url watch needed_rows table user time_zones unknown_fields";
 const CDC_SETTINGS: &str = "database_name hostname json_geometries key_by_table ssl_mode table_name username";
 
 pub(crate) struct FakeConnectors;

@@ -88,6 +88,25 @@ fn times_are_cut_unless_they_have_six_digits() {
 }
 
 #[test]
+fn restore_warns_of_texts_that_are_read_in_another_zone() {
+    let plan_in = |zone: &str, option: &str| {
+        let script = format!(
+            "SET 'table.local-time-zone' = '{zone}';
+             CREATE TABLE pings (truck STRING, ts TIMESTAMP_LTZ(3))
+             WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json'{option});
+             INSERT INTO shown SELECT truck, COUNT(DISTINCT ts) FROM pings GROUP BY truck"
+        );
+        plan(&planned(&script).job, &FakeConnectors).expect("it is right")
+    };
+    let warns = |new| {
+        let found = verdicts(&plan_in("UTC", ""), &new, &FakeConnectors);
+        found.iter().flat_map(|verdict| &verdict.risks).any(|risk| risk.reason.contains("'ts' in another"))
+    };
+    assert!(warns(plan_in("Asia/Tokyo", "")));
+    assert!(!warns(plan_in("Asia/Tokyo", ", 'weir.source.time_zones' = '{ts: UTC}'")));
+}
+
+#[test]
 fn another_precision_is_refused_only_for_times_in_state() {
     let refusals = |query: &str, digits: u8| {
         let [old, new] = [3, digits].map(|digits| {
