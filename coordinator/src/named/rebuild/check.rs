@@ -247,8 +247,9 @@ fn check_added_input(
         findings.risks.push(about(&sink.uid, reason));
     } else if is_addition && old_sink.is_some() {
         let reason = format!(
-            "it would get {lack}. Add '{added}' in a revision of its own, without --rebuild, and apply the \
-             other edits after it. Or let the sink write to a new place, and pass --fresh instead"
+            "it would get {lack}. Add '{added}' in a revision of its own, with --from-now-on in place of \
+             --rebuild, and apply the other edits after it. Or let the sink write to a new place, and pass \
+             --fresh instead"
         );
         findings.problems.push(about(&sink.uid, reason));
     } else {

@@ -330,9 +330,10 @@ fn appending_sink_gets_the_history_of_a_united_source_by_a_revision_of_its_own()
     assert_eq!(values(&broker, "out", 2), ["0", "1"]);
 
     let united = ("id FROM orders;", "id FROM orders UNION ALL SELECT id FROM extra;");
-    let edits = [united, ("SUM(amount)", "SUM(2 * amount)")];
-    refuses(site.apply(&edits, &["--rebuild"]), "in a revision of its own, without --rebuild");
-    says(site.apply(&[united], &[]), "Revision 2 runs");
+    let summed = ("orders WHERE", "(SELECT * FROM orders UNION ALL SELECT * FROM extra) WHERE");
+    let edits = [united, summed, ("SUM(amount)", "SUM(2 * amount)")];
+    refuses(site.apply(&edits, &["--rebuild"]), "in a revision of its own, with --from-now-on");
+    says(site.apply(&[united, summed], &[FROM_NOW_ON]), "Revision 2 runs");
     says(site.apply(&edits, &["--rebuild"]), "Revision 3 runs");
     produce(&broker, 2..3);
     has_sums(&broker, 0..3, |id| Some(2 * amount(id)));
