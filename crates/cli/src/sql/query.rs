@@ -119,7 +119,8 @@ pub(super) fn print_advice_on_types(job: &v1::JobDetails, sampled_files: &[Strin
         warning(&format!(
             "The types of '{path}' are guessed from a sample. To keep a row whose cell does not fit, correct \
              the cell, or declare a table with that column as STRING and without a date pattern: start from \
-             SHOW CREATE TABLE '{}'.",
+             SHOW CREATE TABLE '{}'. For a field that the sample lacks, add its column there, or name the \
+             columns in place of *.",
             path.replace('\'', "''")
         ));
     }

@@ -287,9 +287,21 @@ impl Decoder {
                 self.bytes += len;
                 None
             }
-            Err(fault) => Some(self.undo(fault, position, len)),
+            Err(fault) => {
+                let name = (fault.reason == UNKNOWN_FIELD).then(|| name_before(rest, fault.at));
+                let mut bad = self.undo(fault, position, len);
+                bad.message.extend(name.map(|name| format!(": '{name}'")));
+                Some(bad)
+            }
         }
     }
+}
+
+/// The name of the field whose value is at `at`, as it is written.
+#[cold]
+fn name_before(bytes: &[u8], at: usize) -> String {
+    let name = bytes[..at.min(bytes.len())].rsplit(|byte| *byte == b'"').nth(1);
+    String::from_utf8_lossy(name.unwrap_or_default()).into_owned()
 }
 
 impl Decode for Decoder {

@@ -489,8 +489,8 @@ fn unknown_fields_are_refused_by_choice() {
     decoder.decode(text, &mut position, 100, &mut bad).expect("decodes");
     let bad: Vec<String> = bad.into_iter().map(|bad| bad.message).collect();
     expect![[r#"
-        byte 13: the schema does not declare this field
-        column 'at' (ROW<x INT>), byte 25: the schema does not declare this field"#]]
+        byte 13: the schema does not declare this field: 'y'
+        column 'at' (ROW<x INT>), byte 25: the schema does not declare this field: 'y'"#]]
     .assert_eq(&bad.join("\n"));
     assert_eq!(decoder.rows(), 1);
 }

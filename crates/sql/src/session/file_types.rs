@@ -3,6 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weir_core::Value;
+use weir_graph::SubmittedOperator;
+
 use super::{Checked, FileTable, Preparation, Session, Step};
 use crate::catalog::{SqlCatalog, View};
 use crate::problem::SqlProblem;
@@ -52,6 +55,27 @@ impl Reading {
             texts.extend(file.guessed_types.keys().filter(is_text).cloned());
         }
         texts
+    }
+
+    /// Makes a field beyond the sample a bad record if `*` asks this source for all fields. A source with
+    /// fewer columns would take the others for unknown.
+    fn refuse_late_fields(&self, source: &mut SubmittedOperator) {
+        let text = |name: &str| source.settings.get(name).and_then(Value::as_text);
+        let Some(Value::List(schema)) = source.settings.get("schema") else { return };
+        let has = |name: &str| {
+            schema.iter().any(|column| column.as_map().and_then(|of| of.get("name")?.as_text()) == Some(name))
+        };
+        let is_read_whole = |(_, file): &(Path, FileTable)| {
+            let names = || file.columns.iter().map(|column| &column.name);
+            file.is_partial
+                && file.options.get("path").map(String::as_str) == text("path")
+                && names().all(|name| has(name) || file.partitioned_by.contains(name))
+                && names().any(|name| has(name) && !self.uses.words.contains(name))
+        };
+        let is_json = source.kind == "file_source" && text("format") == Some("json");
+        if is_json && self.files.iter().any(is_read_whole) {
+            source.settings.insert("unknown_fields".to_owned(), Value::from("refuse"));
+        }
     }
 
     /// Whether one of these names may stand for any column, as a measure of `MATCH_RECOGNIZE` does.
@@ -204,6 +228,7 @@ impl Preparation<'_> {
         }
         if let Some(Step::Insert(job) | Step::Select(job, _)) = self.steps[first_step..].last_mut() {
             job.warnings.extend(notes.values().map(problem));
+            job.job.operators.iter_mut().for_each(|operator| reading.refuse_late_fields(operator));
             let sampled = reading.files.iter().filter(|(_, file)| file.is_partial);
             job.sampled_files = sampled.map(|(path, _)| path.name.text.clone()).collect();
         }

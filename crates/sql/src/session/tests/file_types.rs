@@ -10,7 +10,8 @@ use crate::sql_type::{Column, SqlType};
 /// The file `large` goes on beyond the sample.
 fn session() -> Session {
     Session::new().with_files(|path, _| {
-        let options = [("connector", "filesystem"), ("format", "csv"), ("path", path)];
+        let format = if path.ends_with(".json") { "json" } else { "csv" };
+        let options = [("connector", "filesystem"), ("format", format), ("path", path)];
         let text =
             |name: &str| Column { name: name.to_owned(), sql_type: SqlType::String, is_nullable: true };
         let guessed = [("amount", SqlType::Double), ("serial", SqlType::Double), ("paid", SqlType::Date)];
@@ -24,7 +25,7 @@ fn session() -> Session {
             date_patterns: [("paid".to_owned(), "M/d/yyyy".to_owned())].into(),
             rounded: ["serial".to_owned()].into(),
             doubts: [("fee".to_owned(), "'fee' has a stray cell".to_owned())].into(),
-            is_partial: path == "large",
+            is_partial: path.starts_with("large"),
         })
     })
 }
@@ -41,6 +42,22 @@ fn typed_and_warnings(script: &str) -> (String, String) {
     assert_eq!(source.settings.contains_key("timestamps"), typed.contains(&"paid"), "{script}");
     let warnings: Vec<&str> = prepared.warnings.iter().map(|warning| warning.reason.as_str()).collect();
     (typed.join(" "), warnings.join("\n"))
+}
+
+#[test]
+fn field_beyond_the_sample_is_refused_only_if_all_fields_are_asked_for() {
+    for (script, refuses) in [
+        ("SELECT * FROM 'large.json' WHERE note <> ''", true),
+        ("SELECT note FROM (SELECT * FROM 'large.json')", false),
+        ("SELECT amount, serial, paid, fee, note FROM 'large.json'", false),
+        ("SELECT * FROM 'small.json'", false),
+        ("SELECT * FROM 'large'", false),
+    ] {
+        let steps = prepare(&mut session(), script).expect(script);
+        let Some(Step::Select(prepared, _)) = steps.last() else { panic!("{script}") };
+        let found = prepared.job.operators.iter().any(|of| of.settings.contains_key("unknown_fields"));
+        assert_eq!(found, refuses, "{script}");
+    }
 }
 
 #[test]
