@@ -132,7 +132,7 @@ fn values_without_a_schema_are_read_only_where_their_meaning_is_clear() {
     const NO_UNIT: &str = "the event does not name the unit";
     let (flink, micros) = ([("convert", "flink".into())], [("time_unit", "micros".into())]);
     let nanos = [("time_unit", Value::from([("v", "nanos".into())]))];
-    let cases: [(_, _, &[(&str, Value)], _); 20] = [
+    let cases: [(_, _, &[(&str, Value)], _); 23] = [
         ("DATE", json!(20151), &[], "2025-03-04"),
         ("TIME", json!(49_530_123), &[], "13:45:30.123"),
         ("TIME", json!(49_530_123_000i64), &[], NO_UNIT),
@@ -144,6 +144,9 @@ fn values_without_a_schema_are_read_only_where_their_meaning_is_clear() {
         ("TIMESTAMP", json!(34_560_000_000_000i64), &flink, NO_UNIT),
         ("TIMESTAMP", json!(-34_560_000_000_000i64), &flink, NO_UNIT),
         ("TIMESTAMP", json!(34_560_000_000_000i64), &micros, "1971-02-05T00:00:00Z"),
+        ("TIMESTAMP", json!(1_741_095_930), &flink, NO_UNIT),
+        ("BIGINT", json!(1_741_095_930), &flink, "1741095930"),
+        ("TIMESTAMP", json!(31_536_000_000i64), &[("time_unit", "millis".into())], "1971-01-01T00:00:00Z"),
         ("TIMESTAMP", json!(1_000_000_000), &nanos, "1970-01-01T00:00:01Z"),
         ("DECIMAL(10,2)", json!("12.50"), &[], "12.50"),
         ("DECIMAL(10,2)", json!("BOI="), &flink, "the event has this decimal as bytes"),

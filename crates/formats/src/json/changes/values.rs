@@ -12,7 +12,7 @@ use super::Envelope;
 use super::connect::Meaning;
 use super::envelope::{each_field, fields, items, text};
 use crate::column::{ColumnBuilder, RowBuilder};
-use crate::convert::{Conversion, read_time};
+use crate::convert::{Conversion, check_millis, read_time};
 use crate::json::decode::inner_value;
 use crate::json::scan::{ScanError, byte, integer, skip_value};
 use crate::text::{read_date, read_decimal, read_timestamp, write_date};
@@ -29,6 +29,10 @@ const LIKELY_DAYS: Range<i64> = -80_353..102_268;
 const NO_UNIT: &str = "the event does not name the unit of this number, and milliseconds are unlikely: let \
                        the events have their schema (value.converter.schemas.enable=true), or set \
                        'time_unit' (in SQL: the format's 'time-unit') to millis, micros or nanos";
+const MAYBE_SECONDS: &str = "the event does not name the unit of this number, and it may count seconds: \
+                             declare a BIGINT, and convert it with TO_TIMESTAMP_LTZ(n, 0); in a job file, \
+                             with to_timestamp_seconds(n). If it counts milliseconds, set 'time_unit' (in \
+                             SQL: the format's 'time-unit') to millis";
 const NO_SCALE: &str = "the event has this decimal as bytes, and does not name its scale: let the events \
                         have their schema (value.converter.schemas.enable=true), or give Debezium \
                         decimal.handling.mode=string";
@@ -126,6 +130,7 @@ impl ValueReader<'_> {
             (Meaning::Date, _) => timestamp(number.saturating_mul(DAY_MS), 1_000),
             (Meaning::Time(_), _) => Err(other_type(meaning)),
             (_, Some(units)) => timestamp(number, units),
+            (_, None) if check_millis(number).is_err() => Err(MAYBE_SECONDS.to_owned()),
             (_, None) if is_likely(number.div_euclid(DAY_MS)) => timestamp(number, 1_000),
             (_, None) => Err(NO_UNIT.to_owned()),
         }
