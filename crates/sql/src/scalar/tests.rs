@@ -282,6 +282,36 @@ fn aggregates_are_expressions_over_their_parts() {
 }
 
 #[test]
+fn variance_fails_if_rounding_hides_the_spread_of_its_values() {
+    let variance = |argument: &str, values: &[i64]| {
+        let result = aggregate("VAR_POP", false, vec![lowered(argument).unwrap()], &mut |part| {
+            let of_row = part.argument.unwrap().text();
+            let term = |value: &i64| match part.function {
+                "count" => "1".to_owned(),
+                _ => of_row.replace("\"b\"", &format!("CAST({value} AS BIGINT)")),
+            };
+            let sum = Vec::from_iter(values.iter().map(term)).join(" + ");
+            write::fill(&format!("({sum})"), &[], part.sql_type)
+        });
+        outcome(result, &rows(1))
+    };
+    let nanos = [0, 10, 20, 30, 40].map(|after| 1_772_438_400_000_000_000 + after);
+    let exact_max = (1 << 53) - 1;
+    for (argument, values, expected) in [
+        ("b", &nanos[..], "subtract a constant"),
+        ("b - 1772438400000000000", &nanos[..], "BIGINT => 200"),
+        ("b", &nanos[..1], "BIGINT => 0"),
+        ("b", &[nanos[0], nanos[0] + (1 << 21)][..], "BIGINT => 1099511627776"),
+        ("b", &[exact_max - 20, exact_max][..], "BIGINT => 100"),
+        ("b", &[-exact_max, -exact_max - 2][..], "subtract a constant"),
+        ("CAST(b AS DOUBLE)", &nanos[..], "DOUBLE => 0.0"),
+    ] {
+        let found = variance(argument, values);
+        assert!(found.contains(expected), "{argument} of {values:?}: {found}");
+    }
+}
+
+#[test]
 fn single_value_of_several_rows_fails() {
     // The column `i`, which is 7, stands for the value and for the number of rows.
     let mut part = |part: AggregatePart| cast(lowered("i").unwrap(), &part.sql_type, "UTC").unwrap();

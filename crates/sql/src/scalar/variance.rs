@@ -32,7 +32,11 @@ impl Parts<'_> {
         let sums: Vec<Scalar> = (0..MOMENT_PIECES).map(|index| self.sum(&piece(index))).collect();
         let count = self.count(Some(value.clone()));
         let operands: Vec<&Scalar> = sums.iter().chain([&count]).collect();
-        Ok([write::call("sql_spread", &operands, SqlType::Double), count])
+        let mut spread = write::call("sql_spread", &operands, SqlType::Double);
+        if has_more_digits_than_double(&value.sql_type) {
+            spread = beyond_rounding(&spread, &sums[0], &count);
+        }
+        Ok([spread, count])
     }
 
     /// A variance or a standard deviation.
@@ -67,6 +71,32 @@ impl Parts<'_> {
         let spread = compare::case(None, vec![is_below], vec![zero, spread], "UTC")?;
         result(name, binary(spread, '/', divisor)?, value)
     }
+}
+
+/// Whether the whole part of a value may be rounded on its way to a `DOUBLE`.
+fn has_more_digits_than_double(sql_type: &SqlType) -> bool {
+    match sql_type {
+        SqlType::Decimal(precision, scale) => u32::from(*precision) > u32::from(*scale) + f64::DIGITS,
+        other => *other == SqlType::BigInt,
+    }
+}
+
+/// The spread, or a bad record if the values were rounded by more than a thousandth of their deviation.
+/// `squares` is the sum of the first 20 bits of their squares. Exact squares would not fit the sums.
+fn beyond_rounding(spread: &Scalar, squares: &Scalar, count: &Scalar) -> Scalar {
+    /// The first 20 bits of the square of 2^53 - 1. No smaller value is rounded.
+    const EXACT_SQUARE_MAX: f64 = ((1u128 << 106) - (1 << 86)) as f64;
+    /// Rounding moves a value by up to 2^-53 of itself. This is the square of 2^10 times that.
+    const SPREAD_SHARE_MIN: f64 = 1.0 / (1u128 << 86) as f64;
+    const TOO_CLOSE: &str = "the values of a variance have more than 15 digits, and lie too close together \
+                             to be told apart after rounding: subtract a constant from them";
+    let template = format!(
+        "CASE WHEN sql_fail(CASE WHEN {{}} > 1 \
+         AND {{}} > CAST({{}} AS DOUBLE) * CAST('{EXACT_SQUARE_MAX:e}' AS DOUBLE) \
+         AND {{}} < {{}} * CAST('{SPREAD_SHARE_MIN:e}' AS DOUBLE) THEN '{TOO_CLOSE}' END) \
+         IS NULL THEN {{}} END"
+    );
+    fill(&template, &[count, squares, count, spread, squares, spread], SqlType::Double).or_null()
 }
 
 fn as_double(value: &Scalar) -> Result<Scalar> {
