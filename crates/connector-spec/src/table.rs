@@ -76,9 +76,14 @@ impl<'a> SqlTable<'a> {
             .collect()
     }
 
+    /// The value of `weir.source.<setting>`, or else of `weir.<setting>`.
+    pub fn source_setting(&self, setting: &str) -> Option<&'a str> {
+        ["weir.source.", "weir."].iter().find_map(|prefix| self.option(&format!("{prefix}{setting}")))
+    }
+
     /// Whether `weir.<setting>` or `weir.source.<setting>` is given.
     pub fn has_source_setting(&self, setting: &str) -> bool {
-        ["weir.", "weir.source."].iter().any(|prefix| self.option(&format!("{prefix}{setting}")).is_some())
+        self.source_setting(setting).is_some()
     }
 
     /// The value of `'connector'`.

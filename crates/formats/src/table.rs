@@ -46,9 +46,11 @@ pub fn columns_to_read(
     is_needed: impl Fn(&str) -> bool,
     outside: &[String],
 ) -> Vec<Column> {
-    // These records are read whole, because their fields have no names, or must all be there.
+    // These records are read whole, because their fields have no names, must all be there, or must all be
+    // known to the source.
     let needs_all = matches!(table.format_name(RecordPart::Value), "csv" | "raw")
-        || strict_option(table, RecordPart::Value).is_some();
+        || strict_option(table, RecordPart::Value).is_some()
+        || ["missing_fields", "unknown_fields"].iter().any(|of| table.source_setting(of) == Some("refuse"));
     let as_written = |column: &Column| match table.rules().is_base64(table, column) {
         true => Column { sql_type: SqlType::String, ..column.clone() },
         false => column.clone(),

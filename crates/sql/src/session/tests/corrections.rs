@@ -202,6 +202,22 @@ fn source_skips_no_row_whose_cut_time_meets_a_condition() {
 }
 
 #[test]
+fn source_that_refuses_fields_knows_the_columns_that_the_query_leaves_out() {
+    for (option, knows_all) in [
+        ("'weir.source.unknown_fields' = 'refuse'", true),
+        ("'weir.unknown_fields' = 'refuse'", true),
+        ("'weir.source.unknown_fields' = 'ignore'", false),
+    ] {
+        let script = format!(
+            "CREATE TABLE pings (truck STRING, speed INT)
+             WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json', {option});
+             SELECT truck FROM pings"
+        );
+        assert_eq!(setting(&operators(&script), "schema").contains("speed"), knows_all, "{option}");
+    }
+}
+
+#[test]
 fn rounded_sums_of_a_variance_are_refused() {
     let job =
         |call: &str| planned(&format!("INSERT INTO shown SELECT page, {call} FROM clicks GROUP BY page")).job;
