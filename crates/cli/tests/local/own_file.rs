@@ -1,5 +1,6 @@
-//! Tests of `weir sql` on a CSV file without a table: its rows, and the advice of its refusals.
+//! Tests of `weir sql` on files, mostly without a table: its rows, and the advice of its refusals.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 const PAYMENTS: &str =
@@ -13,14 +14,23 @@ fn run(file: &str, script: &str) -> (Vec<String>, String) {
 fn run_to(is_success: bool, file: &str, script: &str) -> (Vec<String>, String) {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("a.csv"), file).expect("write the file");
+    let (shown, errors) = run_in(directory.path(), is_success, script);
+    (rows_of(&shown), errors)
+}
+
+/// Returns standard output and standard error.
+fn run_in(directory: &Path, is_success: bool, script: &str) -> (String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
-    command.args(["sql", "-e", script]).current_dir(directory.path()).env_remove("RUST_LOG");
+    command.args(["sql", "-e", script]).current_dir(directory).env_remove("RUST_LOG");
     let output = command.stdin(Stdio::null()).output().expect("weir runs");
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.success(), is_success, "{errors}");
-    let shown = String::from_utf8(output.stdout).expect("text");
+    (String::from_utf8(output.stdout).expect("text"), errors)
+}
+
+fn rows_of(shown: &str) -> Vec<String> {
     let row = |line: &str| Vec::from_iter(line.trim_matches('|').split('|').map(str::trim)).join(",");
-    (shown.lines().filter(|line| line.starts_with('|')).map(row).collect(), errors)
+    shown.lines().filter(|line| line.starts_with('|')).map(row).collect()
 }
 
 #[test]
@@ -57,6 +67,50 @@ fn stray_cell_after_a_mebibyte_fails_a_query_only_in_a_column_that_needs_its_typ
     for part in ["the column 'm' is text", "'pending' in line 113", "TRY_CAST(`m` AS DOUBLE)"] {
         assert!(errors.contains(part), "{part} is not in:\n{errors}");
     }
+}
+
+#[test]
+fn field_beyond_the_sample_is_declared_or_left_out_as_its_failure_advises() {
+    let directory = tempfile::tempdir().expect("a directory");
+    // A sample has 256 files, and of these it lacks the last but one.
+    for id in 0..=256 {
+        let tip = if id == 255 { r#","tip":5"# } else { "" };
+        let record = format!("{{\"id\":{id},\"shop\":7{tip}}}\n");
+        std::fs::write(directory.path().join(format!("{id:03}.json")), record).expect("write the file");
+    }
+    let run = |is_success, script: &str| run_in(directory.path(), is_success, script);
+    let all_fields = "SELECT * FROM '*.json' WHERE id = 255";
+    let (shown, errors) = run(false, &format!("SHOW CREATE TABLE '*.json'; {all_fields}"));
+    for part in ["this field: 'tip'", "SHOW CREATE TABLE '*.json'", "name the columns in place of *"] {
+        assert!(errors.contains(part), "{part} is not in:\n{errors}");
+    }
+
+    let (table, _) = shown.split_once("'\n)").expect(&shown);
+    let table = table.replace("`*.json`", "t").replace("`shop` BIGINT", "`shop` BIGINT, tip BIGINT");
+    let named = "SELECT id, shop FROM '*.json' WHERE id = 255";
+    let (shown, _) = run(true, &format!("{named}; {table}'); SELECT * FROM t WHERE id = 255"));
+    assert_eq!(rows_of(&shown), ["id,shop", "255,7", "id,shop,tip", "255,7,5"]);
+}
+
+#[test]
+fn lookup_with_retries_becomes_a_join_or_loses_its_hint() {
+    let file = "1,,2026-01-01 00:00:00\n2,,2026-01-01 00:00:01\n1,Ann,2026-01-01 00:00:05\n";
+    let tables = "
+        CREATE TABLE events (id INT, name STRING, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
+        WITH ('connector' = 'filesystem', 'path' = 'a.csv', 'format' = 'csv');
+        CREATE VIEW o AS SELECT id, ts, PROCTIME() AS seen FROM events WHERE COALESCE(name, '') = '';";
+    let query = |hint: &str, version: &str, span: &str| {
+        let condition = format!("o.id = n.id AND n.name <> '' {span}");
+        format!("SELECT {hint} o.id, n.name FROM o JOIN events {version} AS n ON {condition};")
+    };
+    let (hint, lookup) =
+        ("/*+ LOOKUP('table' = 'n', 'retry-predicate' = 'lookup_miss') */", "FOR SYSTEM_TIME AS OF o.seen");
+    let (_, refusal) = run_to(false, file, &[tables, &query(hint, lookup, "")].concat());
+    assert!(refusal.contains("a regular or an interval join") && refusal.contains("hint out"), "{refusal}");
+
+    let interval = "AND n.ts BETWEEN o.ts AND o.ts + INTERVAL '1' MINUTE";
+    let remedies = [query("", "", ""), query("", "", interval), query("", lookup, "")].concat();
+    assert_eq!(run(file, &[tables, &remedies].concat()).0, ["id,name", "1,Ann"].repeat(3));
 }
 
 #[test]

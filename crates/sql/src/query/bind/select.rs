@@ -191,8 +191,9 @@ impl<'a> Binder<'a> {
                 continue;
             }
             if hint.name == "LOOKUP" && hint.options.iter().any(|(name, _)| name == "retry-predicate") {
-                let reason = "a lookup does not retry a key that it misses: to wait for a partner, use a \
-                              regular or an interval join; to accept misses, leave the hint out";
+                let reason = "a lookup does not retry a key that it misses: to wait for a partner, read \
+                              its table as a stream, as by CDC, in a regular or an interval join; to \
+                              accept misses, leave the hint out";
                 return Err(SqlProblem::new(hint.position, reason));
             }
             if hint.name != "STATE_TTL" {
