@@ -7,12 +7,13 @@ mod feature_level;
 mod keep_steps;
 mod probation;
 mod rebuild;
+mod remedies;
 
 use std::ops::Range;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use weir_testkit::KafkaBroker;
+use weir_testkit::{KafkaBroker, MariaDbServer, PostgresServer};
 use weir_tests::{Client, Cluster, ClusterOptions, assert_same, eventually, files_below};
 
 const SCRIPT: &str = "SET 'execution.checkpointing.interval' = '300 ms';
@@ -71,6 +72,20 @@ impl Site {
         let (cluster, directory) = (Cluster::with(1, 2, options), TempDir::new().unwrap());
         let text = text.replace("OUT", &format!("{}/out", directory.path().display()));
         Site { user: cluster.user(), cluster, file: directory.path().join(file), directory, text }
+    }
+
+    /// A site whose jobs can log in to the databases of the tests.
+    fn with_password(file: &str, text: &str) -> Site {
+        let environment = [
+            ("WEIR_JOB_SECRETS", "env:PASSWORD,env:MYSQL_PASSWORD"),
+            ("PASSWORD", PostgresServer::PASSWORD),
+            ("MYSQL_PASSWORD", MariaDbServer::PASSWORD),
+        ];
+        let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+        let options = ClusterOptions { environment, ..ClusterOptions::patient() };
+        let (cluster, directory) = (Cluster::with(1, 4, options), TempDir::new().unwrap());
+        let file = directory.path().join(file);
+        Site { user: cluster.user(), cluster, directory, file, text: text.to_owned() }
     }
 
     /// Applies the text with these replacements.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::Value as Json;
-use tempfile::TempDir;
 use weir_core::random::{Random, SplitMix64};
 use weir_testkit::{KafkaBroker, PostgresServer, quick_or_long};
-use weir_tests::{Cluster, ClusterOptions, eventually};
+use weir_tests::eventually;
 
 use super::{FROM_NOW_ON, Site, broker, refuses, says, values};
 
@@ -233,13 +232,8 @@ fn rebuild_keeps_the_children_of_rows_whose_keys_the_database_respells() {
          ) GROUP BY k;",
         database.url()
     );
-    let environment = [("WEIR_JOB_SECRETS", "env:PASSWORD"), ("PASSWORD", PostgresServer::PASSWORD)];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let cluster = Cluster::with(1, 4, ClusterOptions { environment, ..ClusterOptions::patient() });
-    let directory = TempDir::new().unwrap();
-    let file = directory.path().join("orders.sql");
     let text = [ORDERS, &totals].concat().replace("BROKERS", &broker.address().to_string());
-    let site = Site { user: cluster.user(), cluster, directory, file, text };
+    let site = Site::with_password("orders.sql", &text);
     produce(&broker, 0..20);
     says(site.apply(&[], &[]), "Revision 1 runs");
     eventually("all orders are counted", || database.psql("SELECT sum(total) FROM totals") == "20");
