@@ -123,8 +123,8 @@ impl RegressionWatch {
 fn failure((operator, share): (&OperatorUid, &Share)) -> Rejection {
     let sentence = format!(
         "'{operator}' rejected {} of its last {} records: `weir dlq list` with this run's id shows why. \
-         Correct the job and apply it, or run it from its last checkpoint: it reads the records since then \
-         again. {TO_GO_ON}",
+         Correct the job and apply it, with --rebuild or --from-now-on if a refusal asks for one, or run it \
+         from its last checkpoint: it reads the records since then again. {TO_GO_ON}",
         share.bad,
         share.all()
     );

@@ -47,7 +47,8 @@ pub enum StateError {
     /// Rows of a checkpoint that were in memory must have different keys, and do not.
     #[error(
         "the checkpoint has two rows of one key that both claim to be the newest; \
-         start the job from an earlier checkpoint or savepoint, and report this as a bug"
+         start the job from an earlier checkpoint or savepoint, with --allow-duplicates if it has \
+         published rows since, and report this as a bug"
     )]
     KeyTwice,
     /// A checkpoint would lack rows: the task ended in the middle of a change.
