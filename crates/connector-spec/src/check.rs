@@ -39,6 +39,9 @@ const OLDER: [(&str, &str); 4] = [
     ("sink.semantic", "sink.delivery-guarantee"),
 ];
 
+/// Why an option cannot change an [internal](Setting::internal) setting.
+pub const SET_BY_WEIR: &str = "Weir sets this by itself: remove the option";
+
 /// An option under its whole key.
 type Known = (String, &'static Setting);
 
@@ -201,7 +204,8 @@ pub fn matches(name: &str, key: &str) -> bool {
 }
 
 fn unknown(table: &SqlTable<'_>, key: &str, known: &[Known]) -> SqlProblem {
-    let usable = || known.iter().filter(|(_, setting)| setting.takes != Refused).map(|(name, _)| name);
+    let is_usable = |setting: &Setting| setting.takes != Refused && !setting.is_internal;
+    let usable = || known.iter().filter(|(_, setting)| is_usable(setting)).map(|(name, _)| name);
     let mut names: Vec<String> = usable().filter(|name| !name.contains('*')).cloned().collect();
     for name in usable().filter(|name| name.contains(".*.")) {
         names.extend(table.columns.iter().map(|column| name.replace('*', &column.name)));

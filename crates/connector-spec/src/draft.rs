@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use weir_core::Value;
+use weir_core::{Settings, Value};
 
+use crate::check::SET_BY_WEIR;
 use crate::time_zone::{COLUMN_ZONES, LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED, for_each_timestamp};
 use crate::{Column, Groups, Kind, Result, SqlTable, SqlType, Takes};
 
@@ -138,6 +139,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Sets what `weir.<setting>` and `weir.<role>.<setting>` say. They win over all other options.
+    ///
+    /// **Errors**: one of them would change an internal setting.
     pub fn copy_own(&mut self, role: &str) -> Result<()> {
         for (key, rest, value) in self.table.under("weir.") {
             let setting = match rest.split_once('.').filter(|(first, _)| ROLES.contains(first)) {
@@ -145,9 +148,17 @@ impl<'a> Draft<'a> {
                 None if role != "watermark" => rest,
                 _ => continue,
             };
-            self.put(key, &[setting], structured(self.table, key, value)?);
+            if !self.kind.settings.iter().copied().flatten().any(|of| of.name == setting && of.is_internal) {
+                self.put(key, &[setting], structured(self.table, key, value)?);
+            } else if value.eq_ignore_ascii_case("true") != self.is_true(setting) {
+                return Err(self.table.wrong(key, SET_BY_WEIR));
+            }
         }
         Ok(())
+    }
+
+    fn is_true(&self, setting: &str) -> bool {
+        Settings::new("", &self.settings).boolean(setting) == Some(true)
     }
 }
 

@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 
 use crate::{Connector, Connectors, Format, Groups, Setting, Takes};
 
+/// The settings that users can give.
 fn all(groups: Groups) -> impl Iterator<Item = &'static Setting> {
-    groups.iter().copied().flatten()
+    groups.iter().copied().flatten().filter(|setting| !setting.is_internal)
 }
 
 /// The reference of these connectors and of their formats. What their parts share is described once.

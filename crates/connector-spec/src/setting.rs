@@ -56,6 +56,8 @@ pub struct Setting {
     pub is_secret: bool,
     /// Whether it names files, which `WEIR_JOB_FILES` confines.
     pub is_path: bool,
+    /// Whether only Weir sets it: see [`Setting::internal`].
+    pub is_internal: bool,
     /// What it does, in Markdown.
     pub help: &'static str,
     /// The feature level that a cluster needs for a job with it.
@@ -74,6 +76,7 @@ pub const fn setting(name: &'static str, takes: Takes, help: &'static str) -> Se
         is_required: false,
         is_secret: false,
         is_path: false,
+        is_internal: false,
         help,
         since: FeatureLevel::OLDEST,
         embed: None,
@@ -123,6 +126,12 @@ impl Setting {
     /// Marks it as naming files.
     pub const fn path(self) -> Setting {
         Setting { is_path: true, ..self }
+    }
+
+    /// Marks a boolean as a fact that only the planner, a catalog or a stored job knows. The reference leaves
+    /// it out, and SQL refuses a hint or a `weir.` option that contradicts it.
+    pub const fn internal(self) -> Setting {
+        Setting { is_internal: true, ..self }
     }
 
     /// Marks it as new in a release. A cluster below that level refuses a job that has it.

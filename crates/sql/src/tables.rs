@@ -13,6 +13,7 @@ pub use sink::{
 };
 pub use source::{CLOCK, LookupTable, NEEDED_PARTITIONS, RANDOM, lookup, skips_rows, source};
 pub use weir_connector_spec::OwnTable;
+use weir_connector_spec::check::SET_BY_WEIR;
 use weir_connector_spec::written_secret::{CARRIED, written};
 use weir_connector_spec::{Draft, MetadataColumn, Scan, SqlTable};
 use weir_graph::limits::PARALLELISM_MAX;
@@ -117,13 +118,26 @@ pub fn with_options(
     table: &Table,
     options: impl IntoIterator<Item = (String, (String, Position))>,
 ) -> Result<Table> {
-    let mut table = table.clone();
-    table.options.extend(options);
-    let table = in_usual_spelling(table);
-    match check(&table).0.into_iter().next() {
+    let mut hinted = table.clone();
+    hinted.options.extend(options);
+    let hinted = in_usual_spelling(hinted);
+    match check(&hinted).0.into_iter().next().or_else(|| overruled_fact(table, &hinted)) {
         Some(problem) => Err(problem),
-        None => Ok(table),
+        None => Ok(hinted),
     }
+}
+
+/// Refuses a hint that switches off an internal option, such as the check of a type that a catalog guessed.
+fn overruled_fact(table: &Table, hinted: &Table) -> Option<SqlProblem> {
+    let is_true = |of: &Table, key: &str| {
+        of.options.get(key).is_some_and(|(value, _)| value.eq_ignore_ascii_case("true"))
+    };
+    let is_internal = |key: &str| {
+        weir_connector_spec::check::declared(&declared(hinted), key).is_some_and(|of| of.is_internal)
+    };
+    let key =
+        table.options.keys().find(|key| is_true(table, key) && !is_true(hinted, key) && is_internal(key))?;
+    Some(declared(hinted).wrong(key, format!("{SET_BY_WEIR}, or declare the table with your own types")))
 }
 
 /// As [`with_options`], for hints whose place the caller gives to a problem.

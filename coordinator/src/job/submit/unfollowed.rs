@@ -6,6 +6,7 @@ use weir_proto::{convert, v1};
 
 const STRICT: &str = "strict_booleans";
 const IGNORE: &str = "ignore_refused_updates";
+const IGNORE_PREFIX: &str = "ignore_id_prefix";
 
 /// A graph that a user has just sent.
 ///
@@ -38,6 +39,11 @@ fn problem(operator: &v1::Operator) -> Option<Problem> {
             "the job stops rather than lose the row of a refused update: remove the option, and make the \
              target take the row, or correct it in the job",
         ),
+        _ if truth(IGNORE_PREFIX) == Some(true) => (
+            IGNORE_PREFIX,
+            "a sink uses the prefix that it names: remove this setting, and to keep the ids that begin with \
+             'weir-', remove 'transactional_id_prefix' too",
+        ),
         _ => return None,
     };
     let (field, reason) = (field.to_owned(), reason.to_owned());
@@ -59,6 +65,8 @@ mod tests {
             (STRICT, Value::Bool(false), false, false),
             (IGNORE, Value::from("TRUE"), false, true),
             (IGNORE, Value::Bool(false), false, false),
+            (IGNORE_PREFIX, Value::Bool(true), false, true),
+            (IGNORE_PREFIX, Value::Bool(false), false, false),
         ] {
             let settings = BTreeMap::from([
                 (name.to_owned(), value),

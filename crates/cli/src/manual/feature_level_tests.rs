@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use weir::spec::{Connectors, Groups};
+use weir::spec::{Connectors, Groups, Setting};
 use weir_core::FeatureLevel;
 use weir_graph::feature_level::{Feature, NEW_FEATURES};
 
@@ -31,12 +31,12 @@ fn documented(page: &str) -> BTreeSet<String> {
     all
 }
 
-/// The settings that have a `since`, as `kind name`. A format counts as a kind.
-fn declared_as_new(connectors: &Connectors) -> BTreeSet<String> {
+/// The chosen settings, as `kind name`. A format counts as a kind.
+fn declared_settings(connectors: &Connectors, is_chosen: fn(&Setting) -> bool) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut add = |kind: &str, groups: Groups| {
-        let new = groups.iter().copied().flatten().filter(|setting| setting.since > FeatureLevel::OLDEST);
-        found.extend(new.map(|setting| format!("{kind} {}", setting.name)));
+        let chosen = groups.iter().copied().flatten().filter(|setting| is_chosen(setting));
+        found.extend(chosen.map(|setting| format!("{kind} {}", setting.name)));
     };
     for connector in connectors.iter() {
         for (_, kind) in connector.kinds() {
@@ -70,13 +70,15 @@ fn each_setting_is_known_to_the_release_before_or_names_its_level() {
     let engine = crate::engine();
     let mut now = documented(&engine.reference());
     assert!(now.contains("delta_source mode=batch"), "the page has another layout");
+    let connectors = engine.registry().connectors();
+    now.extend(declared_settings(connectors, |setting| setting.is_internal));
     now.extend(weir_graph::config::KEYS.iter().map(|key| format!("config {}", key.name)));
     if let Ok(release) = std::env::var("WEIR_RECORD_RELEASE") {
         std::fs::write(record(&release), Vec::from_iter(now.clone()).join("\n") + "\n").expect("write");
     }
     let before = std::fs::read_to_string(record(RELEASE_BEFORE)).expect("the settings of the release before");
     let before: BTreeSet<String> = before.lines().map(str::to_owned).collect();
-    let declared = declared_as_new(engine.registry().connectors());
+    let declared = declared_settings(connectors, |setting| setting.since > FeatureLevel::OLDEST);
     let unmarked = Vec::from_iter(now.difference(&before).filter(|entry| !names_its_level(entry, &declared)));
     assert!(unmarked.is_empty(), "give these a `since`, or add them to NEW_FEATURES: {unmarked:#?}");
     let old = Vec::from_iter(declared.intersection(&before));

@@ -26,7 +26,8 @@ const TABLE: &[Setting] = &[
         Boolean,
         "Set by SQL: no option names `database`, so a restored job can keep `default_database`.",
     )
-    .or("false"),
+    .or("false")
+    .internal(),
     setting("table", Text, "The table's name in the catalog. Required, except that SQL has its own name.")
         .sql("catalog-table"),
 ];

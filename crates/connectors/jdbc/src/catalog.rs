@@ -41,7 +41,7 @@ impl CatalogFactory for JdbcCatalogs {
     fn open(&self, options: &Properties) -> Result<Box<dyn TableCatalog>> {
         let mut login = options.clone();
         // The user has not chosen the types, and some lack values of their columns.
-        login.entry("strict-types".to_owned()).or_insert_with(|| "true".to_owned());
+        login.insert("strict-types".to_owned(), "true".to_owned());
         let url = login.remove(BASE_URL).unwrap_or_default();
         let (url, parameters) = url.split_at(url.find('?').unwrap_or(url.len()));
         let (server, path) = url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at));

@@ -120,8 +120,8 @@ impl<'a> Decoder<'a> {
         }
         if self.is_strict {
             return Err(refused(format!(
-                "in {table}, {reason}: declare the table with another type for it, such as STRING. With \
-                 'strict-types' = 'false', it becomes the nearest value or else a dead letter"
+                "in {table}, {reason}: declare the table yourself, without the options of its catalog. A \
+                 STRING keeps the value, and another type takes the nearest one or makes a dead letter"
             )));
         }
         let values = self.fields.iter().zip(row).map(|(field, value)| (field.name().clone(), value.into()));

@@ -32,10 +32,11 @@ pub(crate) const CONNECTION: &[Setting] = &[
 pub(crate) const READING: &[Setting] = &[setting(
     "strict_types",
     Boolean,
-    "Stops the job at a number that would be rounded, or a row that does not fit. A catalog sets it.",
+    "A catalog has guessed the types, so a value that would change or does not fit stops the job.",
 )
 .or("false")
-.in_sql()];
+.in_sql()
+.internal()];
 
 const WRITING: &[Setting] = &[
     setting("key", Texts, "The columns by which rows are updated. SQL takes the primary key."),

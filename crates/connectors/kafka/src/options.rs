@@ -94,7 +94,8 @@ const WRITING: &[Setting] = &[
     setting("fixed_partitions", Boolean, "Each subtask sends its records without a key to one partition.")
         .or("false"),
     setting(crate::migrate::TAKES_UPSERTS, Boolean, "Set by SQL, for its plan. It changes no record.")
-        .or("false"),
+        .or("false")
+        .internal(),
     IGNORE_REFUSED_UPDATES,
     // Each checkpoint costs each slot a transaction of some milliseconds.
     setting("slots", Integer(1, 256), "The maximum parallelism of an exactly-once sink.").or("8"),
@@ -104,7 +105,8 @@ const WRITING: &[Setting] = &[
         "What the transactional ids and the groups of an exactly-once sink begin with.",
     )
     .sql("sink.transactional-id-prefix"),
-    setting(crate::migrate::IGNORE_PREFIX, Ignored, ""),
+    setting(crate::migrate::IGNORE_PREFIX, Boolean, "A job that 0.3 stored goes without that prefix.")
+        .internal(),
     setting(ids::EARLIER_PREFIX, Text, "Set at a restore: the prefix of the job in the checkpoint."),
     setting(
         "max_record_bytes",

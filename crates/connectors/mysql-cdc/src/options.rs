@@ -48,7 +48,8 @@ const READING: &[Setting] = &[
         Boolean,
         "Set by SQL for patterns: columns with `database_name` or `table_name` belong to the key.",
     )
-    .or("false"),
+    .or("false")
+    .internal(),
     setting("unique_keys", Boolean, "Promises that no value of the key is in two tables of a pattern.")
         .in_sql()
         .or("false"),
@@ -98,7 +99,8 @@ const READING: &[Setting] = &[
     setting(STRICT_BOOLEANS, Ignored, "Only a `BOOLEAN` that a catalog has guessed must be 0 or 1.").in_sql(),
     setting(STRICT_BY_DEFAULT, Boolean, "Set by `LIKE`: a catalog has guessed the type `BOOLEAN`.")
         .in_sql()
-        .or("false"),
+        .or("false")
+        .internal(),
     setting(JSON_GEOMETRIES, Ignored, ""),
     TIME_ORDERED,
     PAGE_ROWS,

@@ -48,7 +48,8 @@ const READING: &[Setting] = &[
         Boolean,
         "Set by SQL for patterns: columns with `schema_name` or `table_name` belong to the key.",
     )
-    .or("false"),
+    .or("false")
+    .internal(),
     setting("unique_keys", Boolean, "Promises that no value of the key is ever in two tables of a pattern.")
         .in_sql()
         .or("false"),

@@ -272,9 +272,9 @@ fn keep_strict_booleans(own: &mut TableDeclaration, other: &TableDeclaration, ca
     let table = without_columns(own, catalog);
     if other.options.iter().any(is_strict)
         && other.columns.iter().any(is_boolean)
-        && !table.options.contains_key(OPTION)
         && tables::source_takes(&table, "strict_booleans_by_default")
     {
+        own.options.retain(|(key, _)| key.text != OPTION);
         own.options.push((Name { text: OPTION.to_owned(), position: own.name.position }, "true".to_owned()));
     }
 }

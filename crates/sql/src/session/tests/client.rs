@@ -146,6 +146,33 @@ fn like_takes_the_check_of_booleans_along_without_the_options() {
 }
 
 #[test]
+fn hint_cannot_switch_off_the_check_of_guessed_types() {
+    for (strict, is_refused) in [("true", true), ("false", false)] {
+        let script = format!(
+            "CREATE TABLE found (flag BOOLEAN) WITH ({JDBC}, 'strict-types' = '{strict}');
+             SELECT flag FROM found /*+ OPTIONS('strict-types' = 'false') */"
+        );
+        let reason = run(&script).err().unwrap_or_default();
+        assert_eq!(reason.contains("Weir sets this by itself"), is_refused, "{reason}");
+    }
+}
+
+#[test]
+fn option_can_repeat_an_internal_setting_but_not_change_it() {
+    let script = |value: &str| {
+        format!(
+            "CREATE TABLE copied (id INT PRIMARY KEY NOT ENFORCED)
+             WITH ('connector' = 'upsert-kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'a:1',
+                   'key.format' = 'json', 'value.format' = 'json', 'weir.sink.fold_updates' = '{value}');
+             INSERT INTO copied VALUES (1)"
+        )
+    };
+    assert_eq!(run(&script("true")).err(), None);
+    let reason = run(&script("false")).err().unwrap_or_default();
+    assert!(reason.contains("Weir sets this by itself"), "{reason}");
+}
+
+#[test]
 fn names_of_shards_complete_a_key_only_for_a_copy() {
     for (sink_key, query, is_completed) in [
         ("shard, id", "SELECT shard, id FROM users WHERE id > 0", true),
