@@ -28,9 +28,10 @@ pub enum Conversion {
 }
 
 impl Conversion {
-    /// Reads the setting `convert`. Its values are those of stored jobs, and of workers of 0.3.
+    /// Reads the setting `convert`. Users choose only `flink_or_null`. By the other values the planner tells
+    /// a declared table from a guessed one, in the words that stored jobs and workers of 0.3 have.
     pub fn read(settings: &Settings<'_>) -> Conversion {
-        match weir_connector_spec::Declared::new(&[crate::options::CONVERT], settings).get("convert") {
+        match settings.choice("convert", &["none", "text", "flink", "flink_or_null"]) {
             Some("flink") => Conversion::Cast,
             Some("flink_or_null") => Conversion::CastOrNull,
             _ => Conversion::Guessing,

@@ -27,13 +27,7 @@ pub const SCHEMA: &[Setting] =
 
 /// How text is read.
 pub const CONVERT: &[Setting] = &[
-    setting(
-        "convert",
-        Choice(&["none", "text", "flink", "flink_or_null"]),
-        "Sources: `flink_or_null` reads a value that does not fit as null. SQL sets `flink` for its rules \
-         of CSV and dates. In SQL, `none` and `text` choose the rules of job files, which refuse these two.",
-    )
-    .or("none"),
+    setting("convert", Choice(&["flink_or_null"]), "Sources: a value that does not fit is read as null."),
     COLUMN_ZONES,
 ];
 const LENIENT: &[Setting] = &[option("ignore-parse-errors", Boolean, "Sets `convert: flink_or_null`.")];
