@@ -55,10 +55,6 @@ fn open(
         format!("'{TYPE}': expected one of {}", Vec::from_iter(kinds).join(", "))
     })?;
     check_options(&options, factory.options(), warnings)?;
-    // A stored catalog must still open, and its factory overrules the value.
-    if request.verb == Verb::Check {
-        refuse_overruled_facts(&options, factory.options())?;
-    }
     for (key, value) in request.store_keys.iter().filter(|(key, _)| takes(factory.options(), key).is_some()) {
         options.entry(key.clone()).or_insert_with(|| value.clone());
     }
@@ -104,14 +100,6 @@ fn check_options(options: &Properties, declared: Groups, warnings: &mut Vec<Stri
     missing.map_or(Ok(()), |name| Err(format!("'{name}': the option is missing")))
 }
 
-/// **Errors**: an option switches off an internal setting, which a catalog sets for all its tables.
-fn refuse_overruled_facts(options: &Properties, declared: Groups) -> Result<(), String> {
-    let internal = declared.iter().copied().flatten().filter(|of| of.is_internal);
-    let is_off = |key: &str| options.get(key).is_some_and(|value| !value.eq_ignore_ascii_case("true"));
-    let key = internal.filter_map(|of| of.sql_name()).find(|key| is_off(key));
-    key.map_or(Ok(()), |key| Err(format!("'{key}': {}", check::SET_BY_WEIR)))
-}
-
 /// `None` if a change was made already, and must not have been.
 async fn carry_out(
     request: &CatalogRequest,
@@ -139,20 +127,4 @@ async fn carry_out(
         Verb::DropTable => is_done = catalog.drop_table(database, table).await?,
     }
     Ok((is_done || request.may_be_done).then_some(answer))
-}
-
-#[cfg(test)]
-mod tests {
-    use weir_connector_spec::{Setting, setting};
-
-    use super::*;
-
-    #[test]
-    fn new_catalog_cannot_switch_off_an_internal_setting() {
-        const GUESSED: &[Setting] = &[setting("is_guessed", Takes::Boolean, "").in_sql().internal()];
-        for (value, is_refused) in [("TRUE", false), ("false", true)] {
-            let options = Properties::from([("is-guessed".to_owned(), value.to_owned())]);
-            assert_eq!(refuse_overruled_facts(&options, &[GUESSED]).is_err(), is_refused, "{value}");
-        }
-    }
 }

@@ -6,6 +6,7 @@ use weir_connector_api::Result;
 use weir_connector_api::catalog::{CatalogFactory, CatalogTable, DEFAULT_DATABASE, Properties, TableCatalog};
 use weir_connector_api::places::Places;
 use weir_connector_spec::Takes::{Refused, Text};
+use weir_connector_spec::check::SET_BY_WEIR;
 use weir_connector_spec::{Column as SqlColumn, Groups, Setting, SqlType, option, with_unit};
 use weir_core::{Settings, Value};
 use weir_postgres::refused;
@@ -41,7 +42,10 @@ impl CatalogFactory for JdbcCatalogs {
     fn open(&self, options: &Properties) -> Result<Box<dyn TableCatalog>> {
         let mut login = options.clone();
         // The user has not chosen the types, and some lack values of their columns.
-        login.insert("strict-types".to_owned(), "true".to_owned());
+        let given = login.insert("strict-types".to_owned(), "true".to_owned());
+        if given.is_some_and(|given| !given.eq_ignore_ascii_case("true")) {
+            return Err(refused(format!("'strict-types': {SET_BY_WEIR}")));
+        }
         let url = login.remove(BASE_URL).unwrap_or_default();
         let (url, parameters) = url.split_at(url.find('?').unwrap_or(url.len()));
         let (server, path) = url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at));
@@ -273,5 +277,14 @@ mod tests {
                 error_of(open(&[(BASE_URL, url), (DEFAULT_DATABASE, "x")]), "database-refused").to_string();
             assert!(said.contains(reason) && !said.contains("hunter2"), "{said}");
         }
+    }
+
+    #[test]
+    fn check_of_guessed_types_cannot_be_switched_off() {
+        let with = |value| {
+            open(&[(BASE_URL, "jdbc:postgresql://db/shop"), ("username", "u"), ("strict-types", value)]).err()
+        };
+        assert!(with("true").is_none());
+        assert!(with("false").is_some_and(|error| error.message.contains(SET_BY_WEIR)));
     }
 }
