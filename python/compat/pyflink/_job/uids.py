@@ -244,6 +244,17 @@ def _content(node: Node) -> Any:
     return node.step if isinstance(node, Call) else getattr(node, "settings", None)
 
 
+def _collection(value: Any, inner: Callable[[Any], str]) -> str | None:
+    """The items of a collection, each described by `inner`, in an order that is the same in every run."""
+    if isinstance(value, Mapping):
+        return str(sorted((inner(key), inner(item)) for key, item in value.items()))
+    if isinstance(value, set | frozenset):
+        return str(sorted(map(inner, value)))
+    if isinstance(value, list | tuple):
+        return f"[{','.join(map(inner, value))}]"
+    return None
+
+
 def _described(value: Any, depth: int = 0) -> str:
     """The values in a step and the code of its lambdas, without what depends on their place in the file."""
     if isinstance(value, str | bytes | int | float | Enum | None):
@@ -251,12 +262,8 @@ def _described(value: Any, depth: int = 0) -> str:
     if isinstance(value, type) or depth > _DEPTH_MAX:
         return _name(value)
     inner = partial(_described, depth=depth + 1)
-    if isinstance(value, Mapping):
-        return str(sorted((inner(key), inner(item)) for key, item in value.items()))
-    if isinstance(value, set | frozenset):
-        return str(sorted(map(inner, value)))
-    if isinstance(value, list | tuple):
-        return f"[{','.join(map(inner, value))}]"
+    if (items := _collection(value, inner)) is not None:
+        return items
     if isinstance(value, CodeType):
         return f"{value.co_code!r}{value.co_names}{inner(value.co_consts)}"
     if isinstance(value, MethodType):
@@ -284,12 +291,8 @@ def _behaviour(value: Any, depth: int = 0) -> str:
     if isinstance(value, type | ModuleType) or depth > _DEPTH_MAX:
         return _name(value)
     inner = partial(_behaviour, depth=depth + 1)
-    if isinstance(value, Mapping):
-        return str(sorted((inner(key), inner(item)) for key, item in value.items()))
-    if isinstance(value, set | frozenset):
-        return str(sorted(map(inner, value)))
-    if isinstance(value, list | tuple):
-        return f"[{','.join(map(inner, value))}]"
+    if (items := _collection(value, inner)) is not None:
+        return items
     if isinstance(value, CodeType):
         return f"{value.co_code!r}{value.co_names}{[inner(constant) for constant in value.co_consts]}"
     parts: list[Any] = []
