@@ -72,8 +72,7 @@ impl Reading {
                 && names().all(|name| has(name) || file.partitioned_by.contains(name))
                 && names().any(|name| has(name) && !self.uses.words.contains(name))
         };
-        let is_json = source.kind == "file_source" && text("format") == Some("json");
-        if is_json && self.files.iter().any(is_read_whole) {
+        if text("format") == Some("json") && self.files.iter().any(is_read_whole) {
             source.settings.insert("unknown_fields".to_owned(), Value::from("refuse"));
         }
     }
