@@ -73,7 +73,7 @@
       schema: [event_time TIMESTAMP, due DATE]
       $BLOCK
 - page: docs/errors/bad-record-json.md
-  begins: "convert:"
+  begins: "timestamps:"
   within: |
     - uid: t
       kind: file_source

@@ -18,7 +18,7 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("2 / 3.0", "DECIMAL(4,2)", "0.67"),
     ("'NaN'::numeric", "DECIMAL(4,2)", ""),
     ("0.1::float8 + 0.2", "DOUBLE", "0.30000000000000004"),
-    ("'a'::char(3)", "STRING", "a  "),
+    ("'a'::char(3)", "STRING", "a"),
     ("'10.0.0.1'::inet", "STRING", "10.0.0.1"),
     ("true", "STRING", "t"),
     ("true", "BOOLEAN", "true"),
