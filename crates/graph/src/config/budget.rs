@@ -82,7 +82,7 @@ impl ErrorBudget {
     /// Reads the keys; `None` without a share. Problems are recorded in `settings`.
     pub(super) fn read(settings: &Settings<'_>) -> Option<ErrorBudget> {
         // A key that nobody reads would be refused as unknown.
-        settings.get(TOLERATED);
+        settings.internal(TOLERATED);
         let fails_on_first = settings.boolean(FAIL_ON_FIRST) == Some(true);
         ErrorBudget::read_own_keys(settings).or(fails_on_first.then_some(ErrorBudget::NO_BAD_RECORD))
     }
