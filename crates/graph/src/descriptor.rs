@@ -583,12 +583,6 @@ impl OperatorKind {
         if let Ok(OperatorKind::Watermark(strategy)) = &mut read {
             strategy.sender_key = settings.texts(SENDER_KEY).unwrap_or_default();
         }
-        if let Ok(OperatorKind::Over(over)) = &mut read
-            && let Some(lead) = settings.duration(crate::over::DEFAULT_LEAD)
-        {
-            over.date_back_after = Some(lead.as_micros() as i64);
-            over.has_default_lead = true;
-        }
         let problems = settings.finish();
         if problems.is_empty() {
             read

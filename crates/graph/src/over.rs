@@ -14,9 +14,6 @@ use crate::limits::COLUMNS_MAX;
 /// The least default of `date_back_after`, for ranges and histories that are shorter than ordinary disorder.
 pub const DEFAULT_LEAD_MIN_US: i64 = 60_000_000;
 
-/// The setting by which a worker tells an `over` its default `date_back_after`. No job has it.
-pub(crate) const DEFAULT_LEAD: &str = "default_lead";
-
 /// Settings of `over`. **Units**: microseconds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Over {
@@ -31,9 +28,6 @@ pub struct Over {
     /// On arrival, a row dates back those of its key that are more than this ahead of it. The worker fills
     /// in the default, so `None` remains only where no row can be from the future or no range would suffer.
     pub date_back_after: Option<i64>,
-    /// Whether the job does not say how far the rows of a key overtake each other. A time that a second key
-    /// has reached is then not dated back.
-    pub has_default_lead: bool,
     /// With `emit: final`, the orderings of rows with equal event times; none for the order of arrival.
     pub ties: Vec<String>,
     /// With `emit: at_end`, the orderings within a key. Rows then leave when the input has ended.
@@ -121,16 +115,7 @@ impl Over {
         if date_back_after.is_some() && !is_on_arrival {
             settings.problem("date_back_after", "needs 'emit: on_arrival'; otherwise rows are sorted");
         }
-        Over {
-            partition,
-            calls,
-            state_ttl,
-            is_on_arrival,
-            date_back_after,
-            has_default_lead: false,
-            ties,
-            order_by,
-        }
+        Over { partition, calls, state_ttl, is_on_arrival, date_back_after, ties, order_by }
     }
 
     /// The default of `date_back_after` behind watermarks with this delay, if the operator needs one. A lead

@@ -4,8 +4,7 @@
 //! A row *leaps* if it is more than the [`Tolerance`] after both the watermark and the row before it. That is
 //! a pause or a wrong clock, and only a later row can tell which. If one that is not late is more than the
 //! tolerance before the leap, the leap is taken back: its row and those after it get the later row's time.
-//! A leap is *open* until the watermark or [another key](crate::witnesses) rules that out, or
-//! [`OPEN_ROWS_MAX`] rows have counted since.
+//! A leap is *open* until the watermark rules that out, or [`OPEN_ROWS_MAX`] rows have counted since.
 
 /// Bounds what is kept to take leaps back while the watermark is far behind, as in a replay.
 const OPEN_ROWS_MAX: i64 = 1024;
@@ -53,7 +52,7 @@ impl Leaps {
         }
     }
 
-    /// Forgets the leaps that are no longer open, once time has surely come as far as `watermark`.
+    /// Forgets the leaps that are no longer open.
     pub(crate) fn close(&mut self, watermark: i64, tolerance: Tolerance) {
         let is_open = |leap: &Leap| {
             tolerance.separates(leap.to, watermark) && self.row_count - leap.row <= OPEN_ROWS_MAX

@@ -76,7 +76,6 @@ mod time_order;
 mod updating_runs;
 mod versioned;
 mod window_rows;
-mod witnesses;
 
 pub use bad_rows::row_texts;
 pub use create::create;

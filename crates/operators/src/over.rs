@@ -36,7 +36,6 @@ use crate::functions::functions;
 use crate::leaps::Tolerance;
 use crate::sorted_rows::{RowFormat, TieOrder};
 use crate::time_order::TimeOrder;
-use crate::witnesses::Witnesses;
 
 mod at_end;
 mod blocks;
@@ -104,7 +103,6 @@ pub(crate) fn in_time_order(over: &Over, context: &OperatorContext) -> Result<Bo
         state: KeyedState::new(context.keyed(), Layout::keyed("frames", columns), keys, frames)?,
         forgotten: Forgotten::new(TOUCHED, context),
         calls,
-        witnesses: Witnesses::new(over.has_default_lead.then(|| context.clock.clone())),
         waiting,
         ties: ties.transpose()?,
         batch_rows: context.batch_rows,
@@ -122,7 +120,6 @@ struct OverOperator {
     state: KeyedState<Frames>,
     forgotten: Forgotten,
     calls: Vec<Call>,
-    witnesses: Witnesses,
     /// Absent when rows leave on arrival.
     waiting: Option<TimeOrder>,
     /// The order of rows of equal time, unless it is that of arrival.
@@ -198,10 +195,7 @@ impl OverOperator {
         let mut state = self.state.open();
         state.load(&batch.records)?;
         let KeyedMemory { keys, columns, .. } = &mut *state;
-        let witnesses = &mut self.witnesses;
-        witnesses.read_clock();
-        let results =
-            on_arrival::run(&self.calls, columns, keys.ids(), times.values(), &arguments, witnesses)?;
+        let results = on_arrival::run(&self.calls, columns, keys.ids(), times.values(), &arguments)?;
         drop(state);
         self.emit_results(&batch, results, out)
     }

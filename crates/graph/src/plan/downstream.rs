@@ -9,7 +9,6 @@ use super::{JobPlan, PlannedOperator, PlannedRole, Target};
 use crate::OperatorKind;
 use crate::descriptor::SENDER_KEY;
 use crate::notation::duration;
-use crate::over::DEFAULT_LEAD;
 
 impl JobPlan {
     /// The operators that any output of `uid` leads to, nearest first, each with the input that it arrives
@@ -61,7 +60,7 @@ impl JobPlan {
             Some(OperatorKind::Over(over)) => self
                 .greatest_disorder_us(&planned.uid)
                 .and_then(|disorder_us| over.default_lead_us(disorder_us))
-                .map(|lead_us| (DEFAULT_LEAD, Value::from(duration(lead_us).as_str()))),
+                .map(|lead_us| ("date_back_after", Value::from(duration(lead_us).as_str()))),
             _ => None,
         };
         let Some((name, value)) = setting else { return Cow::Borrowed(planned) };

@@ -27,8 +27,6 @@ pub struct EventHistory {
     /// An event dates back those of its partition that are more than this ahead of it.
     /// **Units**: microseconds.
     pub date_back_after: i64,
-    /// As [`Over::has_default_lead`](crate::over::Over::has_default_lead).
-    pub has_default_lead: bool,
     /// The columns that it keeps; all if there are none.
     pub columns: Vec<String>,
 }
@@ -74,10 +72,9 @@ impl EventHistory {
             return None;
         }
         let length_us = settings.required_duration("history").as_micros() as i64;
-        let has_default_lead = date_back_after.is_none();
         // A smaller lead may be disorder. Dating it back would take events out of the windows of later ones.
         let date_back_after = date_back_after.unwrap_or(length_us.max(DEFAULT_LEAD_MIN_US));
-        Some(EventHistory { length_us, date_back_after, has_default_lead, columns })
+        Some(EventHistory { length_us, date_back_after, columns })
     }
 
     /// The positions of its columns among those of the events.

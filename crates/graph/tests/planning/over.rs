@@ -13,10 +13,7 @@ fn planned_lead(range: &str, delay: &str, given: Option<&str>) -> Option<Value> 
     let sink = operator("sink", "out", &["frames"], &[]);
     let planned = plan(&job(1, vec![source(), timed, frames, sink]), &FakeCatalog).expect("it is valid");
     let mut operators = planned.vertices.iter().flat_map(|vertex| &vertex.operators);
-    operators.find_map(|step| {
-        let settings = &planned.with_clock_settings(step).settings;
-        settings.get("date_back_after").or(settings.get("default_lead")).cloned()
-    })
+    operators.find_map(|step| planned.with_clock_settings(step).settings.get("date_back_after").cloned())
 }
 
 #[test]

@@ -22,7 +22,6 @@ use super::distinct::Indexes;
 use super::undo::{Journal, Undo, Undos, put_bytes, take_bytes};
 use crate::leaps::Tolerance;
 use crate::rewind::REWOUND;
-use crate::witnesses::Witnesses;
 
 /// The frames of all keys.
 pub(super) struct Frames {
@@ -111,24 +110,19 @@ impl Frames {
 
     /// Counts rows and notes their leaps, up to the first row that takes a leap back. A key gets a journal
     /// with its first open leap. Its queues have none of these rows yet, so all of them must be logged.
-    pub(super) fn count_on_arrival(
-        &mut self,
-        ids: &[u32],
-        event_times: &[i64],
-        witnesses: &mut Witnesses,
-    ) -> KeyedRows {
+    pub(super) fn count_on_arrival(&mut self, ids: &[u32], event_times: &[i64]) -> KeyedRows {
         let mut times = Vec::with_capacity(ids.len());
         let mut numbers = Vec::with_capacity(ids.len());
         let watermark = self.now;
         let tolerance = self.undos.tolerance;
         for (&id, &event_time) in ids.iter().zip(event_times) {
-            if let Some(journal) = self.undos.journal(id) {
-                journal.leaps.close(witnesses.confirmed(), tolerance);
-                if journal.leaps.are_refuted_by(event_time, watermark, tolerance) {
-                    break;
-                }
+            if self
+                .undos
+                .journal(id)
+                .is_some_and(|journal| journal.leaps.are_refuted_by(event_time, watermark, tolerance))
+            {
+                break;
             }
-            witnesses.note(id, event_time);
             let previous = self.newest[id as usize];
             let (time, number) = self.count_row(id, event_time);
             if tolerance.separates(time, watermark) || self.undos.get(id).is_some() {

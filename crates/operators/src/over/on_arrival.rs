@@ -10,7 +10,6 @@ use weir_operator_api::Result;
 use super::call::{Arguments, Call, Pass};
 use super::keys::{Frames, KeyedRows};
 use super::undo::{DatedBack, Journal, put_bytes, put_number, take_bytes, take_number};
-use crate::witnesses::Witnesses;
 
 /// The columns of the calls for rows with these keys and event times.
 ///
@@ -21,13 +20,12 @@ pub(super) fn run(
     ids: &[u32],
     times: &[i64],
     arguments: &[Arguments],
-    witnesses: &mut Witnesses,
 ) -> Result<Vec<ArrayRef>> {
     let mut pieces = vec![Vec::new(); calls.len()];
     let mut start = 0;
     while start < ids.len() {
-        date_back(calls, frames, ids[start], times[start], witnesses.confirmed())?;
-        let rows = frames.count_on_arrival(&ids[start..], &times[start..], witnesses);
+        date_back(calls, frames, ids[start], times[start])?;
+        let rows = frames.count_on_arrival(&ids[start..], &times[start..]);
         let arguments = Vec::from_iter(arguments.iter().map(|all| all.slice(start, rows.ids.len())));
         let results = frames.run(calls, &rows, &arguments, Pass::Whole)?;
         pieces.iter_mut().zip(results).for_each(|(pieces, result)| pieces.push(result));
@@ -82,11 +80,10 @@ fn read(journal: &Journal, id: u32, row_count: usize, call_count: usize) -> Logg
 
 /// If a row with this event time takes a leap of its key back, builds the key's queues as if the rows since
 /// the leap had come with that time.
-fn date_back(calls: &[Call], frames: &mut Frames, id: u32, time: i64, confirmed: i64) -> Result<()> {
+fn date_back(calls: &[Call], frames: &mut Frames, id: u32, time: i64) -> Result<()> {
     let watermark = frames.now;
     let tolerance = frames.undos.tolerance;
     let Some(journal) = frames.undos.journal(id) else { return Ok(()) };
-    journal.leaps.close(confirmed, tolerance);
     let Some(present) = journal.leaps.take_back(time, watermark, tolerance) else { return Ok(()) };
     let mut journal = std::mem::take(journal);
     let Logged { mut rows, arguments, .. } = read(&journal, id, journal.row_count, calls.len());

@@ -121,19 +121,6 @@ fn row_that_is_overtaken_dates_nothing_back_within_the_tolerance() {
     assert_eq!(last_sum(&DATING_BACK).as_deref(), Some("1100"));
 }
 
-#[test]
-fn by_default_a_time_that_a_second_key_has_reached_is_dated_back_only_if_it_lies_in_the_future() {
-    let last_sum = |ahead: &str| {
-        let by_default = [("emit", "on_arrival"), ("default_lead", "5 min")];
-        let mut runner = runner(INPUT, &["sum(v) AS s; range 5 min"], &by_default, 9);
-        let last_row = runner.run(&format!("wm 1\nrows {ahead} | a 10 120 | a 100 1860"));
-        last_row.split_whitespace().last().map(str::to_owned)
-    };
-    assert_eq!(last_sum("a 1 1800 | b 1 1790").as_deref(), Some("111"), "a partition is read ahead");
-    assert_eq!(last_sum("a 1 1800 | b 1 100").as_deref(), Some("100"), "one clock is wrong");
-    assert_eq!(last_sum("a 1 1800000000 | b 1 1800000000").as_deref(), Some("100"), "both dates are wrong");
-}
-
 /// Release 0.2 wrote no such column.
 #[test]
 fn state_without_the_undo_column_opens() {

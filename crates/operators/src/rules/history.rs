@@ -23,7 +23,6 @@ use super::{EVENTS, EVENTS_FORGOTTEN};
 use crate::forgotten::Forgotten;
 use crate::leaps::Tolerance;
 use crate::long_rows::BATCH_BYTES;
-use crate::witnesses::Witnesses;
 
 /// A partition with more events keeps its windows between batches. They take more memory than the events.
 const REPLAYED_EVENTS_MAX: usize = if cfg!(test) { 3 } else { 32 };
@@ -39,7 +38,6 @@ pub(super) struct History {
     positions: Vec<usize>,
     length_us: i64,
     tolerance: Tolerance,
-    witnesses: Witnesses,
     /// The aggregates for which partitions have windows.
     windowed: Vec<BoundAggregate>,
     /// Keys that are forgotten in one step.
@@ -84,7 +82,6 @@ impl History {
             positions: settings.positions(events),
             length_us: settings.length_us,
             tolerance: Tolerance(Some(settings.date_back_after)),
-            witnesses: Witnesses::new(settings.has_default_lead.then(|| context.clock.clone())),
             windowed: Vec::new(),
             keys_at_once: context.stores.sizes().forgotten_at_once,
         })
@@ -117,10 +114,7 @@ impl History {
         let inputs = aggregates.iter().map(|aggregate| aggregate.inputs(&kept));
         let inputs = inputs.collect::<Result<Vec<_>>>()?;
         let mut results = Vec::from_iter(aggregates.iter().map(|aggregate| aggregate.results()));
-        self.witnesses.read_clock();
         for (row, (id, time)) in keys.ids().iter().zip(times.values()).enumerate() {
-            partitions.by_id[*id as usize].leaps.close(self.witnesses.confirmed(), self.tolerance);
-            self.witnesses.note(*id, *time);
             if correct_future(partitions, *id, *time, self.tolerance) {
                 build_windows(partitions, &[*id], &aggregates, &self.format)?;
             }
