@@ -133,7 +133,8 @@ impl ScalarUDFImpl for FailingConstant {
     }
 
     fn return_field_from_args(&self, _arguments: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new(self.name(), self.data_type.clone(), false)))
+        // Were it never null, the simplifier would answer `IS NULL` without it, and so hide the failure.
+        Ok(Arc::new(Field::new(self.name(), self.data_type.clone(), true)))
     }
 
     fn invoke_with_args(&self, _arguments: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -200,6 +200,7 @@ fn a_constant_fails_only_where_a_row_comes() {
         ("id > 0 OR 42 / 0 = 1", "true"),
         ("id < 0 AND 42 / 0 = 1", "false"),
         ("CASE WHEN FALSE THEN 1 ELSE 42 / 0 END", "ERROR '42 / 0' fails for every row: division by zero"),
+        ("(42 / 0) IS NULL", "ERROR '42 / 0' fails for every row: division by zero"),
         ("COALESCE(42 / 0, id)", "ERROR '42 / 0' fails for every row: division by zero"),
         ("42 / 0 = 1 OR id > 0", "ERROR '42 / 0' fails for every row: division by zero"),
         ("id + 42 / 0", "ERROR '42 / 0' fails for every row: division by zero"),
