@@ -65,7 +65,7 @@ impl Catalog for FakeConnectors {
     fn connectors(&self) -> Vec<(&'static str, Role)> {
         let sources = ["datagen", "faker", "file_source", "jdbc_source", "kafka_source", "mysql_cdc_source"]
             .map(|kind| (kind, Role::Source));
-        let sinks = ["blackhole", "file_sink", "http_sink", "kafka_sink", "print", "redis_sink"];
+        let sinks = ["blackhole", "file_sink", "http_sink", "jdbc_sink", "kafka_sink", "print", "redis_sink"];
         sources.into_iter().chain(sinks.map(|kind| (kind, Role::Sink))).collect()
     }
 
@@ -129,6 +129,14 @@ impl Catalog for FakeConnectors {
 
     fn sink(&self, kind: &str, settings: &Settings<'_>, _: &Schema) -> Option<SinkDescription> {
         SETTINGS.split(' ').for_each(|name| settings.allow(name));
+        settings.internal("slots");
+        if kind == "jdbc_sink" {
+            let connectors = self.descriptions();
+            let kinds = connectors.iter().flat_map(|connector| connector.kinds());
+            for (_, described) in kinds.filter(|(_, described)| described.name == kind) {
+                described.settings.iter().copied().flatten().for_each(|setting| settings.allow(setting.name));
+            }
+        }
         let takes = if kind == "file_sink" { SinkInput::NewRows } else { SinkInput::AnyChanges };
         Some(SinkDescription { takes, ..SinkDescription::default() })
     }
