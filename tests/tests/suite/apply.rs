@@ -235,7 +235,7 @@ fn revision_that_rejects_every_record_is_rolled_back_before_it_drops_one() {
     let site = Site::new("orders.yaml", &(JOB.replace("300 ms", "1 min") + ENDLESS_BRANCH));
     says(site.apply(&[], &[]), "Revision 1 runs");
     let wrong = ("columns: [id]", "columns: [\"CAST('x' || CAST(id AS STRING) AS BIGINT) AS id\"]");
-    refuses(site.apply(&[wrong], &[]), "is rolled back to revision 1: 'ids': ");
+    refuses(site.apply(&[wrong], &[]), "is rolled back to revision 1: 'ids' rejected");
     says(site.run("suspend orders"), "suspended");
     assert!(site.exact_rows() > 0);
 }
