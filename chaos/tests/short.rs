@@ -96,6 +96,7 @@ fn acknowledged_pushes_arrive_once() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn planted_mistake_is_a_wrong_verdict() {
     let mistake = ["--plant", weir_core::planted::KEYED_STATE_NOT_RESTORED];
     let faults = ["--faults", "kill-all-workers", "--for", "20 s", "--coordinators", "1"];

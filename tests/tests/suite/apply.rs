@@ -153,6 +153,7 @@ fn values(broker: &KafkaBroker, topic: &str, at_least: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn state_follows_a_renamed_view_and_a_dropped_aggregate_does_not_return_empty() {
     let broker = broker(&["in", "out"]);
     let counts = "CREATE TABLE nowhere (note STRING, n BIGINT) WITH ('connector' = 'blackhole');
@@ -179,6 +180,7 @@ fn state_follows_a_renamed_view_and_a_dropped_aggregate_does_not_return_empty() 
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn script_is_upgraded_and_rolled_back_with_each_row_once() {
     let broker = broker(&["in", "out"]);
     let site = Site::new("orders.sql", &SCRIPT.replace("BROKERS", &broker.address().to_string()));
@@ -241,6 +243,7 @@ fn revision_that_rejects_every_record_is_rolled_back_before_it_drops_one() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn sinks_get_no_row_twice_at_least_once_or_at_a_new_place() {
     let broker = broker(&["prompt", "old", "new"]);
     let sink = |topic: &str, delivery: &str| {

@@ -59,6 +59,7 @@ fn open_uploads(server: &S3Server) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn files_in_a_bucket_survive_kills() {
     let server = server();
     for (run, (query, moment)) in

@@ -84,6 +84,7 @@ fn in_progress(directory: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn job_cancelled_at_any_moment_leaves_no_thread_port_or_file() {
     let cluster = Cluster::start(1, 2);
     let worker = cluster.workers[0].id();

@@ -147,6 +147,7 @@ impl Servers {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn ten_rows_outlast_a_kill_and_all_orders_away_from_the_real_cluster() {
     let (directory, collector) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let mut chaos =

@@ -24,6 +24,7 @@ fn installed(script: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn sessions_and_scripts_list_stop_and_restore_jobs() {
     check("python3", "statements");
 }
@@ -34,6 +35,7 @@ fn routes_of_vertices_and_metrics_have_the_figures_of_a_job() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn tokens_work_with_queries_names_and_proxies() {
     check("python3", "tokens");
 }

@@ -76,6 +76,7 @@ fn all() -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn workers_that_are_killed_or_frozen_cost_no_row_and_double_none() {
     // A frozen worker is replaced when its lease ends, and the default one is short.
     let (mut cluster, job) = (Cluster::with(2, 2, ClusterOptions::default()), Growing::new());

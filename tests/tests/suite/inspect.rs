@@ -128,6 +128,7 @@ fn running_job_shows_its_rows_output_and_state() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn ended_job_starts_again_from_its_text_after_a_change_of_leader() {
     let mut cluster = Cluster::replicated(1, 2);
     let job = start_counts(&cluster);

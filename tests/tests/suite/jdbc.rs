@@ -24,6 +24,7 @@ CREATE TABLE o (id INT PRIMARY KEY NOT ENFORCED, q INT, scanned DATE, found DATE
     WITH ({table} 'o', 'sink.parallelism' = '4');";
 
 #[test]
+#[ignore = "make test-long"]
 fn conditions_and_the_zone_reach_the_database() {
     let database = PostgresServer::start();
     database.psql(TABLES);

@@ -54,6 +54,7 @@ fn produce(broker: &KafkaBroker, topic: &str, minute: u32) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn d2_source_of_a_group_waits_for_the_one_that_is_behind() {
     let broker = KafkaBroker::start();
     create(&broker, &["fast", "slow", "out"]);
@@ -98,6 +99,7 @@ operators:
 "#;
 
 #[test]
+#[ignore = "make test-long"]
 fn a4_transactions_are_seen_and_ended() {
     let broker = KafkaBroker::start();
     create(&broker, &["in", "out"]);
@@ -314,6 +316,7 @@ fn run_book_offsets_are_lost() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn bounded_job_leaves_its_last_offsets_in_its_group() {
     let scene = Scene::new(&PLAIN.replace("group: shown", "group: shown\n    end: latest"));
     scene.broker.set_group_offset("shown", "in", (0, ""));
@@ -325,6 +328,7 @@ fn bounded_job_leaves_its_last_offsets_in_its_group() {
 
 /// The job takes no checkpoints, and so its sink does not wait for one.
 #[test]
+#[ignore = "make test-long"]
 fn output_of_a_job_without_checkpoints_is_seen() {
     let scene = Scene::new(PLAIN);
     let id = scene.submit(&[], &[("execution.checkpointing.interval", "0 s")]);

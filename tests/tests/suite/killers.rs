@@ -60,6 +60,7 @@ fn check(bug: &str, signal: &str) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn job_that_aborts_its_workers_is_stopped_and_innocent_ones_go_on() {
     check(planted::RECORD_ABORTS, "SIGABRT");
 }

@@ -106,6 +106,7 @@ operators:
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn tables_get_the_maps_and_times_that_sql_declares() {
     let catalog = IcebergCatalog::start();
     let [delta, iceberg] = options(&catalog);
@@ -156,6 +157,7 @@ os._exit(0)";
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn namespace_is_the_database_unless_the_restored_job_had_none() {
     let (catalog, cluster) = (IcebergCatalog::start(), Cluster::with(1, 4, ClusterOptions::patient()));
     let [_, iceberg] = options(&catalog);
@@ -230,6 +232,7 @@ fn start_behind_the_published_rows_of_a_table_needs_consent() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn savepoint_without_output_notices_a_rollback_and_a_dropped_table() {
     const CHANGE: &str = "
 import os, shutil, sys, deltalake

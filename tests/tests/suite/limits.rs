@@ -6,6 +6,7 @@ use weir_tests::{command, defining, sorted_lines, succeed};
 
 /// A chain of a thousand operators is one task, in which each calls the next.
 #[test]
+#[ignore = "make test-long"]
 fn job_of_a_thousand_chained_operators_runs() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).display().to_string();

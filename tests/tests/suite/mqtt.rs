@@ -97,6 +97,7 @@ fn messages_count_once_through_kills_rescales_and_queries() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn upgrade_suspend_and_stop_leave_the_default_queue_free() {
     let (mut broker, cluster) = (MqttBroker::start_with("log_type all"), Cluster::start(1, 2));
     let (file, out) = (broker.directory().join("fleet.sql"), broker.directory().join("out"));

@@ -47,6 +47,7 @@ fn job_that_overwrites_files_reads_its_rules_first_without_a_checkpoint() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn overwrite_is_one_commit_of_its_whole_input_or_none() {
     let lake = tempfile::tempdir().expect("a directory");
     let table = lake.path().join("t");

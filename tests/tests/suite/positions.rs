@@ -136,6 +136,7 @@ fn delayed_uploads_give_the_same_windows() {
 
 /// The script takes aircraft below 425 knots for standing trucks, so that it finds stops too.
 #[test]
+#[ignore = "make test-long"]
 fn delayed_uploads_give_the_same_mileage_trips_and_stops() {
     let workspace = Workspace::new();
     let input = workspace.delayed();

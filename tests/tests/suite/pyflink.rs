@@ -297,6 +297,7 @@ fn state_and_timers_outlive_a_killed_worker_and_an_edit() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn functions_of_tables_and_carried_modules_are_sealed() {
     let project = Project::new();
     project.write("rates.py", "FACTOR = 3");

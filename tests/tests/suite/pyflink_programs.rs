@@ -64,6 +64,7 @@ fn check_on_weir(names: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn some_programs_write_what_was_recorded_on_flink() {
     let said = check_on_weir(&["word_count", "timers", "window_session", "convert_changelog"]);
     assert!(said.contains("4 of 4 programs write the same"), "{said}");

@@ -241,6 +241,7 @@ fn run_client(program: &Path, package: &Path, job_defaults: &str) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn client_commands_jobs_over_tls_and_across_a_change_of_the_leader() {
     run_client(&root().join("python"), &root().join("python"), "");
 }
@@ -309,6 +310,7 @@ fn instant_comes_back_from_a_function_that_takes_local_times() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn job_whose_function_or_expression_fails_for_every_row_finishes_only_with_a_budget() {
     let project = Project::new(&"{\"n\": 0}\n".repeat(11));
     for (value, code) in [("share(n)", "bad-record-python"), ("1 / n", "bad-record-expression")] {

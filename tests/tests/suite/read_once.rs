@@ -95,6 +95,7 @@ fn changed_topic_is_rolled_back_and_no_rewind_is_offered() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn session_moves_between_sites_without_losing_a_message() {
     let broker = MqttBroker::start();
     let here = broker.directory();

@@ -49,6 +49,7 @@ fn start(config: &str, cards: &str, operators: &[&str]) -> (Cluster, String) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn slow_function_delays_no_rescale_and_counts_for_the_cost() {
     let call = format!("uid: slow, input: in, {CALL}");
     let (cluster, job) = start(

@@ -39,6 +39,7 @@ fn manifest(directory: &Path) -> Option<String> {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn operator_asks_what_a_running_job_holds_for_a_card() {
     let cluster = Cluster::with(1, 4, ClusterOptions { memory: Some("128MiB"), ..ClusterOptions::patient() });
     succeed(cluster.client(&["sql", "-d", "-p", "1", "-e", CARDS]));
@@ -141,6 +142,7 @@ fn recorded_sst_files_and_layers_have_each_row_once() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn every_table_of_every_release_is_read_as_it_is_declared() {
     let is_small = |archive: &PathBuf| !has_spilled(archive);
     for archive in recorded(&[".yaml.tar.xz", ".sql.tar.xz"]).into_iter().filter(is_small) {

@@ -473,6 +473,7 @@ fn job_of_each_release_is_rewound_to_the_cut_that_it_has_kept() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn pyflink_program_of_each_release_goes_on_with_its_pickles_and_with_new_ones() {
     check_by_script("scripts/release-pyflink", "pyflink.tar.xz");
 }

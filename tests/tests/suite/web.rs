@@ -42,6 +42,7 @@ fn pages_work_in_a_browser() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn console_pages_work_in_a_browser_behind_a_proxy() {
     node("console.test.js");
 }
@@ -52,6 +53,7 @@ fn data_sets_show_their_jobs_in_a_browser() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn demo_kills_a_worker_and_loses_nothing() {
     let said = succeed(command(&[
         "demo",

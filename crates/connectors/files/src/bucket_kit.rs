@@ -27,6 +27,7 @@ macro_rules! on_each_server {
             use crate::bucket_kit::Store;
 
             #[test]
+            #[ignore = "make test-long"]
             fn versitygw() {
                 super::$name(&Store::start(S3Program::Versitygw));
             }

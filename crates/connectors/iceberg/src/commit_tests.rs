@@ -67,6 +67,7 @@ fn l12_each_row_is_in_the_table_once_whatever_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn l1_l2_l3_l4_l5_l9_l10_commits_neither_repeat_nor_lose_rows() {
     let catalog = IcebergCatalog::start();
     let table = |name| TestTable::new(&catalog, name);

@@ -117,6 +117,7 @@ async fn overwritten_commit_is_repeated_or_stops_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn commits_to_a_bucket_happen_once() {
     let server = S3Server::start().await;
     let proxy = FaultProxy::start(server.address()).await;

@@ -67,6 +67,7 @@ async fn update_to_null() -> RefusedUpdate {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn refused_insert_undoes_no_deletion_and_a_restart_hides_no_split_update() {
     for case in ["whole", "split", "parted"] {
         let ((_catalog, table, sink), input) = (start(), updating("k INT, n INT"));

@@ -67,6 +67,7 @@ print([len(list(scan('bounds', condition).plan_files())) for condition in none])
 ";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn l8_l11_pyiceberg_reads_and_filters_all_types_partitions_and_bounds() {
     let catalog = IcebergCatalog::start();
     let table = |name| TestTable::new(&catalog, name);

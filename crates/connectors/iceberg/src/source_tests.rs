@@ -136,6 +136,7 @@ async fn read_all(table: &TestTable, columns: &str) -> (Vec<String>, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn l8_reads_one_snapshot_of_what_pyiceberg_wrote_across_restores() {
     let catalog = IcebergCatalog::start();
     let table = |name| TestTable::new(&catalog, name);

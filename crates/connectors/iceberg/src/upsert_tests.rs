@@ -168,6 +168,7 @@ fn l6_l7_table_has_the_last_row_of_each_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn upserts_stay_right_beside_other_writers_expiry_and_rollbacks() {
     let catalog = IcebergCatalog::start();
     let table = |name| keyed(&catalog, name);

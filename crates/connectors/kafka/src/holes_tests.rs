@@ -100,6 +100,7 @@ fn code(published: Result<()>) -> (&'static str, RetryHint) {
 /// Each transaction sends one burst. The publisher dies in the second piece, and another goes on: of the same
 /// job, or of two jobs in turn that start from its checkpoint.
 #[test]
+#[ignore = "make test-long"]
 fn h18_output_that_outlasts_a_transaction_is_divided_and_sent_once() {
     let broker = KafkaBroker::start();
     let padded = Vec::from_iter((0..24).map(|number| format!("{number}{}", " ".repeat(100_000))));

@@ -11,6 +11,7 @@ use crate::proof::{Cut, PARTITIONS, Publishing};
 use crate::tests::{settings, tokio_run};
 
 #[test]
+#[ignore = "make test-long"]
 fn checkpoint_opens_connections_only_for_slots_with_output() {
     let proxy = KafkaProxy::start(1);
     let broker = KafkaBroker::start_behind(&proxy);

@@ -64,6 +64,7 @@ fn without(field: &str, value: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
 async fn standby_loses_no_record() {
     let broker = KafkaBroker::start();
     let copy = copy(&broker).await;

@@ -266,6 +266,7 @@ async fn bounded_source_is_finished_only_at_its_end(broker: &KafkaBroker) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_reads_the_history_of_the_serving_run() {
     let broker = KafkaBroker::start();
     tokio_run(async {

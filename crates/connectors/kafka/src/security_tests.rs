@@ -71,6 +71,7 @@ fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
 pub(super) const LIFETIME: Duration = Duration::from_secs(4);
 
 #[test]
+#[ignore = "make test-long"]
 fn rows_pass_with_tokens_that_expire_meanwhile() {
     let scratch = tempfile::tempdir().expect("a directory");
     let file = |name: &str, text: &str| {

@@ -9,6 +9,7 @@ use crate::protobuf::ProtobufEncoder;
 use crate::schema::columns;
 
 #[tokio::test]
+#[ignore = "make test-long"]
 async fn a_true_registry_answers_as_the_double_does() {
     let (double, server) = (SchemaRegistry::start().await, RegistryServer::start());
     for url in [double.url(), server.url()] {

@@ -209,6 +209,7 @@ fn real_workers_cost_the_leader_little_more_than_stand_ins() {
 
 /// The stand-ins check the triggers.
 #[test]
+#[ignore = "make test-long"]
 fn barriers_of_a_job_with_too_many_channels_do_not_overtake() {
     play(Shape { workers: 4, jobs: 1, parallelism: 257, ..Shape::FULL });
 }

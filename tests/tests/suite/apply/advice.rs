@@ -34,6 +34,7 @@ fn has_rows(broker: &KafkaBroker, topic: &str, parts: &[BTreeMap<String, Vec<Jso
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn build_without_slots_runs_after_a_suspension_or_with_another_worker() {
     let broker = broker(&["in", "totals"]);
     let mut site = sums(&broker, &["-p", "2"]);
@@ -52,6 +53,7 @@ fn build_without_slots_runs_after_a_suspension_or_with_another_worker() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn job_at_a_savepoint_is_rebuilt_after_its_next_checkpoint() {
     let broker = broker(&["in", "totals"]);
     let site = sums(&broker, &[]);
@@ -68,6 +70,7 @@ fn job_at_a_savepoint_is_rebuilt_after_its_next_checkpoint() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rows_of_another_job_are_kept_by_a_rebuild_and_a_rewind() {
     let broker = broker(&["in", "totals"]);
     let mut site = sums(&broker, &[]);
@@ -83,6 +86,7 @@ fn rows_of_another_job_are_kept_by_a_rebuild_and_a_rewind() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn sink_with_another_key_keeps_its_old_rows_or_moves() {
     let broker = broker(&["in", "totals", "moved"]);
     let site = sums(&broker, &[]);
@@ -101,6 +105,7 @@ fn sink_with_another_key_keeps_its_old_rows_or_moves() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn log_of_changes_has_no_gap_if_the_job_is_resumed_before_its_snapshot() {
     let broker = broker(&["out"]);
     let compacted = broker.create_topic_with("in", 1, &[("cleanup.policy", "compact")]);
@@ -134,6 +139,7 @@ fn log_of_changes_has_no_gap_if_the_job_is_resumed_before_its_snapshot() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn upserts_are_rebuilt_once_their_topic_keeps_tombstones_for_long_enough() {
     let (broker, runtime) = (broker(&["totals"]), tokio::runtime::Runtime::new().unwrap());
     let config = [("cleanup.policy", "compact"), ("delete.retention.ms", "0")];
@@ -153,6 +159,7 @@ fn upserts_are_rebuilt_once_their_topic_keeps_tombstones_for_long_enough() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn mean_beside_an_old_sum_has_all_rows_after_a_rebuild() {
     let broker = broker(&["in", "totals"]);
     let site = sums(&broker, &[]);
@@ -182,6 +189,7 @@ fn plain_apply_deletes_no_rows_of_another_program() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn keyed_sink_gets_the_earlier_rows_at_a_new_place() {
     let broker = broker(&["in", "totals", "moved"]);
     let site = sums(&broker, &[]);
@@ -204,6 +212,7 @@ fn changed_filter_is_rebuilt_or_holds_from_now_on_once_records_have_expired() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn state_from_another_topic_is_rebuilt_or_goes_on_with_the_named_topic_alone() {
     let broker = broker(&["in", "live", "totals"]);
     let site = sums(&broker, &[]);
@@ -220,6 +229,7 @@ fn state_from_another_topic_is_rebuilt_or_goes_on_with_the_named_topic_alone() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn fresh_start_and_later_rebuild_begin_where_the_group_first_began() {
     let broker = broker(&["in", "totals"]);
     let orders = ORDERS.replace("'scan.startup.mode' = 'earliest-offset'", "'properties.group.id' = 'shop'");
@@ -235,6 +245,7 @@ fn fresh_start_and_later_rebuild_begin_where_the_group_first_began() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn new_aggregate_may_decide_once_the_windows_before_it_have_closed() {
     let broker = broker(&["in", "out"]);
     let dating = broker.configure_topic("in", "message.timestamp.type", "LogAppendTime");

@@ -113,6 +113,7 @@ fn has_counts(site: &Site, broker: &KafkaBroker, wanted: &[u64]) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_replaces_whole_times_in_the_keys_of_a_sink_after_a_refused_apply_or_rollback() {
     let broker = broker(&["counts"]);
     let site = reading_pings(

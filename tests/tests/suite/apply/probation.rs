@@ -69,6 +69,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn revision_that_breaks_a_constraint_is_rolled_back_unless_a_part_is_visible() {
     let mut shop = Shop::open();
     says(shop.site.apply(&[NEGATIVE], &[]), "Revision 2 runs");
@@ -98,6 +99,7 @@ fn revision_that_breaks_a_constraint_is_rolled_back_unless_a_part_is_visible() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_fences_the_run_whose_stuck_output_it_drops() {
     let shop = Shop::open();
     shop.database.psql("ALTER TABLE paid ADD PRIMARY KEY (id)");
@@ -115,6 +117,7 @@ fn rebuild_fences_the_run_whose_stuck_output_it_drops() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn few_rejected_records_reach_the_revision_before_or_a_correction() {
     let shop = Shop::open();
     says(shop.site.apply(&[WRONG_CAST], &[]), "Revision 2 runs");

@@ -89,6 +89,7 @@ fn rebuilt_windows_fire_once_and_expired_history_needs_consent() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn windows_are_rebuilt_although_older_records_have_expired() {
     let broker = broker(&["in", "out"]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -128,6 +129,7 @@ fn windows_are_rebuilt_although_older_records_have_expired() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rewind_undoes_a_wrong_filter_and_a_rebuild_deletes_the_rows_that_vanish() {
     let broker = broker(&["in", "totals"]);
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
@@ -153,6 +155,7 @@ fn rewind_undoes_a_wrong_filter_and_a_rebuild_deletes_the_rows_that_vanish() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_passes_the_stray_bad_records_of_a_stream() {
     let broker = broker(&["in", "totals"]);
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
@@ -166,6 +169,7 @@ fn rebuild_passes_the_stray_bad_records_of_a_stream() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_corrects_a_decimal_that_only_loses_digits() {
     let broker = broker(&["in", "totals"]);
     let eighths = SUMS.replace("SUM(amount)", "CAST(SUM(amount) * 0.125 AS DECIMAL(9, 3))");
@@ -182,6 +186,7 @@ fn rebuild_corrects_a_decimal_that_only_loses_digits() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_asks_before_it_deletes_kept_rows_or_leaves_those_of_an_old_key() {
     let broker = broker(&["in", "totals"]);
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
@@ -197,6 +202,7 @@ fn rebuild_asks_before_it_deletes_kept_rows_or_leaves_those_of_an_old_key() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_asks_before_it_narrows_a_key_or_deletes_the_rows_that_a_new_place_had() {
     let broker = broker(&["in", "totals", "shared"]);
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
@@ -218,6 +224,7 @@ fn rebuild_asks_before_it_narrows_a_key_or_deletes_the_rows_that_a_new_place_had
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rebuild_keeps_the_children_of_rows_whose_keys_the_database_respells() {
     let (broker, database) = (broker(&["in"]), PostgresServer::start());
     database.psql(
@@ -245,6 +252,7 @@ fn rebuild_keeps_the_children_of_rows_whose_keys_the_database_respells() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rewind_does_not_delete_the_rows_that_a_partial_rebuild_has_kept() {
     let broker = broker(&["in", "totals"]);
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
@@ -261,6 +269,7 @@ fn rewind_does_not_delete_the_rows_that_a_partial_rebuild_has_kept() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn rewind_does_not_delete_the_rows_from_before_a_fresh_start() {
     let broker = broker(&["in", "totals"]);
     let site = site(&broker, &[ORDERS, &TOTALS.replace("COLUMNS", "total INT"), SUMS].concat());
@@ -282,6 +291,7 @@ fn extra_orders() -> String {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn quiet_new_source_reopens_no_window_and_another_time_needs_a_new_place() {
     let broker = broker(&["in", "extra", "out", "later"]);
     let view = "CREATE VIEW every AS SELECT * FROM orders;";
@@ -311,6 +321,7 @@ fn quiet_new_source_reopens_no_window_and_another_time_needs_a_new_place() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn appending_sink_gets_the_history_of_a_united_source_by_a_revision_of_its_own() {
     let broker = broker(&["in", "extra", "out", "totals"]);
     let copies = "CREATE TABLE ids (id INT) WITH ('connector' = 'kafka', 'topic' = 'out', 'format' = 'csv',
@@ -335,6 +346,7 @@ fn appending_sink_gets_the_history_of_a_united_source_by_a_revision_of_its_own()
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn padded_column_decides_nothing_until_its_rows_are_read_again() {
     let broker = broker(&["in", "totals"]);
     let newest = "CREATE VIEW newest AS SELECT * FROM (

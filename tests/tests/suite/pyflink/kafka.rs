@@ -23,6 +23,7 @@ fn create_topic(broker: &KafkaBroker, topic: &str, partitions: i32) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn watermark_behind_a_source_waits_for_each_backlog_and_for_no_empty_partition() {
     let broker = KafkaBroker::start();
     create_topic(&broker, "seconds", 4);
@@ -36,6 +37,7 @@ fn watermark_behind_a_source_waits_for_each_backlog_and_for_no_empty_partition()
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn big_numbers_keep_their_digits_from_topic_to_topic() {
     let broker = KafkaBroker::start();
     create_topic(&broker, "in", 1);

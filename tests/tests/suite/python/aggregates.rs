@@ -63,6 +63,7 @@ fn comparison() -> String {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn accumulators_survive_a_rescale_and_a_killed_worker() {
     let project = Project::new("");
     project.write("means.py", &block("python\n"));

@@ -484,6 +484,7 @@ fn times_are_read_in_the_precision_of_their_columns_also_by_a_lookup() {
 
 /// The key of the second table is not that of its query: several groups may have one count.
 #[tokio::test]
+#[ignore = "make test-long"]
 async fn changes_that_are_written_as_events_of_debezium_are_read_as_the_same_table() {
     let broker = KafkaBroker::start();
     let mut script = "SET 'parallelism.default' = '3';

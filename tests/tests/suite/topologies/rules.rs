@@ -186,6 +186,7 @@ fn backtest_gives_precision_and_recall_of_a_rule_with_its_own_aggregate() {
 }
 
 #[tokio::test]
+#[ignore = "make test-long"]
 async fn back_test_reads_a_topic_between_two_times_or_files_in_its_place() {
     let (broker, directory) = (KafkaBroker::start(), tempfile::tempdir().expect("a directory"));
     let (at, brokers) = (write_job(directory.path()), broker.address());

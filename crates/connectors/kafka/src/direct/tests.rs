@@ -161,6 +161,7 @@ fn both_paths_give_the_same_records_of_every_compression() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn librdkafka_stands_in_while_a_broker_restarts_and_each_record_comes_once() {
     let broker = KafkaBroker::start();
     tokio_run(async {
