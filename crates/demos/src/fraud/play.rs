@@ -262,7 +262,8 @@ fn direct(
                 progress.revision.load(Relaxed)
             );
         }
-        if next_quarter > 3 || sent < count * next_quarter / 4 {
+        // A new job first reads its rules, so one that is put too soon would be there from the start.
+        if next_quarter > 3 || sent < count * next_quarter / 4 || decided == 0 {
             continue;
         }
         match (next_quarter, &mut *processes) {
