@@ -206,9 +206,12 @@ fn damaged_state_is_refused_before_anything_changes() {
     east.says("savepoint orders saved", "");
     let saved = state_object(east.files("saved"));
     let directory = saved.ancestors().nth(2).unwrap().display();
-    east.says(&format!("run --check -s {directory} orders.yaml"), "firsts");
+    east.says(&format!("run --check --allow-duplicates -s {directory} orders.yaml"), "firsts");
     fs::remove_file(&saved).unwrap();
-    east.refuses(&format!("run --check -s {directory} orders.yaml"), "checkpoint-not-found");
+    east.refuses(
+        &format!("run --check --allow-duplicates -s {directory} orders.yaml"),
+        "checkpoint-not-found",
+    );
     east.refuses(&format!("apply --dry-run -s {directory} -f orders.yaml"), "checkpoint-not-found");
 
     east.suspend_and_copy();
