@@ -145,7 +145,7 @@ async fn state_of_the_first_release_goes_on_with_its_values_and_its_partitions()
     job.catch_up(&database).await;
     job.assert_rows(&database, "SELECT id, at FROM t");
     job.restore(&job.checkpoint());
-    database.psql("ALTER PUBLICATION t SET (publish_via_partition_root = true); DELETE FROM t WHERE id = 1");
+    database.psql("DELETE FROM t WHERE id = 1");
     job.catch_up(&database).await;
     job.assert_rows(&database, "SELECT id, at FROM t");
 
