@@ -450,6 +450,7 @@ fn follow_random_edits(seed: u64, edit_count: usize) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn random_edits_end_as_the_new_query_run_from_the_start() {
     for seed in 1..=quick_or_long(1, 3) {
         follow_random_edits(seed, quick_or_long(6, 15));
