@@ -122,7 +122,7 @@ impl RejectionWatch {
     }
 
     /// The first operator that had lost records by this checkpoint, although the job needs every record.
-    /// Tasks fail at such a record, so an earlier run has dropped it: with a budget, or under Weir 0.3.
+    /// Tasks fail at such a record, so the count can only come from the restored state of another run.
     pub(super) fn lost_before(&self, checkpoint: &Manifest) -> Option<Rejection> {
         let mut strict = checkpoint.operators.iter().filter(|operator| self.strict.contains(&operator.uid));
         strict.find_map(|operator| {
