@@ -1,13 +1,14 @@
 """The time that a row takes from a source to a sink, and from a producer through a job to a consumer."""
 
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 from itertools import accumulate
 
 from bench.harness.kafka import kafka_broker
 from bench.harness.payments import through_kafka_ms
 from bench.harness.process import JOBS
-from bench.harness.report import percentile
+from bench.harness.report import Targets, percentile
 from bench.harness.session import Session
 from bench.harness.weir import Run, definitions
 
@@ -15,6 +16,10 @@ PERCENTS = (50, 99)
 # About half of the job's top speed.
 EVENTS_PER_S = 37_000_000
 BUCKET = "latency_us_le_"
+DEFAULT_P99_MS = Targets(1500, 1100)
+
+# The brokers, the input and the output.
+type Topics = dict[str, str]
 
 
 def histogram_percentile_ms(run: Run, percent: int) -> float:
@@ -39,15 +44,22 @@ def exchange(session: Session) -> None:
         session.compare(f"p{percent}, ms", figures, "baseline")
 
 
-def kafka(delivery: str, session: Session) -> None:
+def copy_job(topics: Topics) -> list[str]:
+    return ["local", "run", str(JOBS / "kafka_latency.yaml"), *definitions(topics)]
+
+
+def copy_script(topics: Topics) -> list[str]:
+    return ["sql", "-f", str(JOBS / "kafka_latency.sql"), *definitions(topics)]
+
+
+def kafka(command: Callable[[Topics], list[str]], p99_targets: Targets | None, session: Session) -> None:
     broker = session.shared(kafka_broker)
     weir = session.weir()
     count = session.scaled(30_000, 6)
 
     def run() -> list[float]:
         payments, answers = broker.new_topic("payments"), broker.new_topic("answers")
-        parameters = {"brokers": broker.address, "input": payments, "output": answers, "delivery": delivery}
-        with weir.start(["local", "run", str(JOBS / "kafka_latency.yaml"), *definitions(parameters)], weir.log):
+        with weir.start(command({"brokers": broker.address, "input": payments, "output": answers}), weir.log):
             # The job starts during the first ones.
             return through_kafka_ms(broker, payments, answers, count)[count // 6 :]
 
@@ -55,11 +67,12 @@ def kafka(delivery: str, session: Session) -> None:
     run()
     runs = session.repeat(run)
     for percent in PERCENTS:
-        session.record(f"p{percent}, ms", [percentile(latencies, percent) for latencies in runs])
+        figures = [percentile(latencies, percent) for latencies in runs]
+        session.record(f"p{percent}, ms", figures, p99_targets if percent == 99 else None)
 
 
 CASES = {
     "exchange": exchange,
-    "kafka/at-least-once": partial(kafka, "at_least_once"),
-    "kafka/exactly-once": partial(kafka, "exactly_once"),
+    "kafka/at-least-once": partial(kafka, copy_job, None),
+    "kafka/default": partial(kafka, copy_script, DEFAULT_P99_MS),
 }

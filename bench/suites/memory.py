@@ -1,17 +1,22 @@
-"""The peak of jobs with far more state than memory: without checkpoints, with them, and from the largest of those."""
+"""The peak of jobs with far more state than memory."""
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from bench.harness.process import JOBS, BenchError
 from bench.harness.report import Targets
-from bench.harness.session import Session
-from bench.harness.weir import INTERVAL, definitions
+from bench.harness.session import RATE, Session
+from bench.harness.weir import INTERVAL, Run, Weir, definitions
 from bench.suites.jobs import NEXMARK_STEP, nexmark
 
 MEMORY_MIB = 256
 KEYS = {"keys": 30_000_000}
+# As JSON, they take ten times the memory.
+UNSORTED_REPORTS = 19_000_000
+# Of the peak against `--memory`.
+UNSORTED_PEAK = Targets(1.25, 1.1)
 
 
 def peak_targets(memory_mib: int) -> Targets:
@@ -51,6 +56,7 @@ class KeptCheckpoints:
 
 
 def measure(file: Path, counts: dict[str, int], session: Session) -> None:
+    """Without checkpoints, with them, and from the largest of those."""
     weir = session.weir(MEMORY_MIB)
     assert weir.memory_mib
     scaled = {name: session.scaled(count, NEXMARK_STEP) for name, count in counts.items()}
@@ -66,6 +72,32 @@ def measure(file: Path, counts: dict[str, int], session: Session) -> None:
         session.record(f"Peak MiB {name}", [run.peak_mib], peak_targets(weir.memory_mib))
 
 
+@contextmanager
+def unsorted_file(directory: Path, binary: Path, reports: int) -> Iterator[Path]:
+    path = directory / "reports.jsonl"
+    Weir("Weir", binary, directory).job(JOBS / "write_unsorted.yaml", 1, {"reports": reports, "output": path})
+    yield path
+
+
+def unsorted(windows: str, session: Session) -> None:
+    weir = session.weir(MEMORY_MIB)
+    assert weir.memory_mib
+    path = session.shared(unsorted_file, weir.binary, session.scaled(UNSORTED_REPORTS))
+    with path.open("rb") as lines:
+        reports = sum(1 for _ in lines)
+    parameters = definitions({"input": path, "windows": windows})
+
+    def run() -> Run:
+        ended = weir.run(["sql", "-f", str(JOBS / "unsorted_windows.sql"), "-p", "2", *parameters])
+        if f"[{reports}, " not in ended.output:
+            raise BenchError(f"The windows do not count {reports} reports:\n{ended.output[-2000:]}")
+        return ended
+
+    runs = session.repeat(run)
+    session.record("Peak against --memory", [ended.peak_mib / weir.memory_mib for ended in runs], UNSORTED_PEAK)
+    session.record(RATE, [reports / ended.cpu_s for ended in runs])
+
+
 # 500 million events have 30 million auctions, whose ids are the keys.
 CASES = {
     "count": partial(measure, JOBS / "keys_10m.yaml", {"events": 500_000_000}),
@@ -77,4 +109,8 @@ CASES = {
     "groups": partial(measure, JOBS / "groups_scattered.yaml", {"events": 510_000_000, **KEYS}),
     "hopping": partial(measure, nexmark("q5").file, {"events": 150_000_000, "rate": 5_000_000}),
     "sessions": partial(measure, nexmark("q11").file, {"events": 150_000_000, "rate": 4_000_000}),
+    "unsorted/tumble": partial(unsorted, "TUMBLE(TABLE reports, DESCRIPTOR(event_time), INTERVAL '1' MINUTE)"),
+    "unsorted/session": partial(
+        unsorted, "SESSION(TABLE reports PARTITION BY truck_id, DESCRIPTOR(event_time), INTERVAL '1' MINUTE)"
+    ),
 }
