@@ -177,6 +177,17 @@ mod tests {
         format!("{}bad: {bad:?}\n", String::from_utf8_lossy(&out))
     }
 
+    fn csv_options(conversion: Conversion) -> csv::CsvOptions {
+        csv::CsvOptions {
+            syntax: csv::CsvSyntax::default(),
+            null: None,
+            conversion,
+            zones: Default::default(),
+            quoted_newlines: true,
+            line_bytes_max: 1000,
+        }
+    }
+
     #[test]
     fn json_values_are_converted_and_wrong_ones_are_null_by_choice() {
         let schema = columns(&["n INT NOT NULL", "s STRING", "d DECIMAL(4,2)", "a ARRAY<INT>", "t TIME"]);
@@ -238,14 +249,7 @@ mod tests {
             let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit");
             let lines = numbers.map(|number| format!("{{\"t\":{number}}}\n")).concat();
             assert_eq!(read(decoder.converting(conversion), &lines), expected);
-            let options = csv::CsvOptions {
-                syntax: csv::CsvSyntax::default(),
-                null: None,
-                conversion,
-                zones: Default::default(),
-                quoted_newlines: true,
-                line_bytes_max: 1000,
-            };
+            let options = csv_options(conversion);
             let decoder = csv::Decoder::new(schema.clone(), options).expect("types fit");
             assert_eq!(read(decoder, &(numbers.join("\n") + "\n")), expected);
         }
@@ -258,14 +262,7 @@ mod tests {
         let decoder = json::Decoder::new(schema.clone(), 1000).expect("types fit").converting(conversion);
         let expected = "{\"n\":12,\"b\":true}\nbad: [2]\n";
         assert_eq!(read(decoder, "{\"n\":\"12\",\"b\":\"yes\"}\n{\"n\":1.9}"), expected);
-        let options = csv::CsvOptions {
-            syntax: csv::CsvSyntax::default(),
-            null: None,
-            conversion,
-            zones: Default::default(),
-            quoted_newlines: true,
-            line_bytes_max: 1000,
-        };
+        let options = csv_options(conversion);
         let decoder = csv::Decoder::new(schema, options).expect("types fit");
         // The second may be a thousand.
         assert_eq!(read(decoder.with_notation(&Default::default()), "12.0,yes\n1.000,no\n"), expected);
@@ -282,14 +279,7 @@ mod tests {
     fn an_empty_field_of_csv_is_a_text_unless_null_is_named() {
         let schema = columns(&["s STRING", "n INT", "a ARRAY<INT>"]);
         let with = |conversion, null: Option<&str>| {
-            let options = csv::CsvOptions {
-                syntax: csv::CsvSyntax::default(),
-                null: null.map(str::to_owned),
-                conversion,
-                zones: Default::default(),
-                quoted_newlines: true,
-                line_bytes_max: 1000,
-            };
+            let options = csv::CsvOptions { null: null.map(str::to_owned), ..csv_options(conversion) };
             let decoder = csv::Decoder::new(schema.clone(), options).expect("types fit");
             read(decoder, ",,\n\"\",1,1;2\nb,x,1;x\nc\nd,1,1,1\n")
         };

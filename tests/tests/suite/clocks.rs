@@ -98,38 +98,41 @@ fn row_from_the_future_gives_way_in_a_deduplication_that_an_aggregate_reads() {
     assert!(counts.contains("right") && !counts.contains("wrong"), "{counts}");
 }
 
-/// Berlin's clocks go from 02:00 to 03:00 between the two reports, which are two minutes apart.
-#[test]
-fn session_goes_on_through_a_change_of_the_clocks_and_has_local_bounds() {
+/// The output of a query in Berlin's time, over `reports` at these milliseconds since 1970.
+fn query_in_berlin(times: &str, query: &str) -> String {
     let directory = tempfile::tempdir().expect("a directory");
-    let input = written(directory.path(), "in.csv", "1774745940000\n1774746060000\n");
+    let input = written(directory.path(), "in.csv", times);
     let script = format!(
         "SET 'table.local-time-zone' = 'Europe/Berlin';
          CREATE TABLE reports (ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t)
            WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'csv');
-         SELECT CONCAT_WS(' ', CAST(COUNT(*) AS STRING), DATE_FORMAT(window_start, 'HH:mm'),
-             DATE_FORMAT(window_end, 'HH:mm')) AS trip
-           FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE) GROUP BY window_start, window_end"
+         {query}"
     );
-    let trips = succeed(command(&["sql", "-e", &script]));
+    succeed(command(&["sql", "-e", &script]))
+}
+
+/// Berlin's clocks go from 02:00 to 03:00 between the two reports, which are two minutes apart.
+#[test]
+fn session_goes_on_through_a_change_of_the_clocks_and_has_local_bounds() {
+    let trips = query_in_berlin(
+        "1774745940000\n1774746060000\n",
+        "SELECT CONCAT_WS(' ', CAST(COUNT(*) AS STRING), DATE_FORMAT(window_start, 'HH:mm'),
+           DATE_FORMAT(window_end, 'HH:mm')) AS trip
+         FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE) GROUP BY window_start, window_end",
+    );
     assert!(trips.contains("2 01:59 03:06"), "{trips}");
 }
 
 /// Berlin's clocks show 02:10 at both reports, which are an hour apart.
 #[test]
 fn sessions_in_the_repeated_hour_share_their_bounds_and_differ_in_their_first_instant() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let input = written(directory.path(), "in.csv", "1792887000000\n1792890600000\n");
-    let script = format!(
-        "SET 'table.local-time-zone' = 'Europe/Berlin';
-         CREATE TABLE reports (ms BIGINT, t AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR t AS t)
-           WITH ('connector' = 'filesystem', 'path' = '{input}', 'format' = 'csv');
-         SELECT CONCAT_WS(' ', CAST(COUNT(DISTINCT window_start) AS STRING),
-             CAST(COUNT(DISTINCT began) AS STRING)) AS starts
-           FROM (SELECT window_start, MIN(t) AS began
-             FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE)
-             GROUP BY window_start, window_end)"
+    let starts = query_in_berlin(
+        "1792887000000\n1792890600000\n",
+        "SELECT CONCAT_WS(' ', CAST(COUNT(DISTINCT window_start) AS STRING),
+           CAST(COUNT(DISTINCT began) AS STRING)) AS starts
+         FROM (SELECT window_start, MIN(t) AS began
+           FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE)
+           GROUP BY window_start, window_end)",
     );
-    let starts = succeed(command(&["sql", "-e", &script]));
     assert!(starts.contains("1 2"), "{starts}");
 }

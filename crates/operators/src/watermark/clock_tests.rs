@@ -173,35 +173,15 @@ fn rows_of_a_fast_clock_stay_early_in_the_next_file_and_after_a_restore() {
     }
 }
 
-#[test]
-fn fast_clock_that_reports_alone_after_restarts_is_not_followed() {
+/// Reads the rows of the `day`, restarts twice, and reads those of the `night`, in the same split and in the
+/// next. A punctual row must then set the watermark.
+#[track_caller]
+fn assert_night_is_not_followed(day: &str, night: &str) {
     let keyed = WatermarkStrategy { sender_key: vec!["received".to_owned()], ..strategy() };
-    let night = vec![format!("{} 2", NOW + 9000); 300].join(" | ");
-    for other_sender in [1, 2] {
-        for (ending, split) in [("", 0), ("split finish 0", 1)] {
-            let mut subtask = Subtask::new(&keyed);
-            subtask.run(&format!("split add 0\nrows#0 {NOW} {other_sender} | {NOW} 2\n{ending}"));
-            // The second restart comes before any row.
-            for _ in 0..2 {
-                let tables = subtask.runner.snapshot();
-                subtask = Subtask::new(&keyed);
-                subtask.runner.restore(tables, EventTime::MIN).expect("the state fits");
-                subtask.run(&format!("split add {split}"));
-            }
-            let script = format!("rows#{split} {night}\nclock 5\nrows#{split} {} 1", NOW + 1);
-            assert_eq!(subtask.run(&script), Some(NOW + 1), "sender {other_sender}, split {split}");
-        }
-    }
-}
-
-#[test]
-fn two_fast_clocks_that_report_alone_after_restarts_are_not_followed_in_a_split_that_was_punctual() {
-    let keyed = WatermarkStrategy { sender_key: vec!["received".to_owned()], ..strategy() };
-    let day = vec![format!("{NOW} 1"); 600].join(" | ");
-    let night = vec![format!("{0} 2 | {0} 3", NOW + 9000); 300].join(" | ");
     for (ending, split) in [("", 0), ("split finish 0", 1)] {
         let mut subtask = Subtask::new(&keyed);
         subtask.run(&format!("split add 0\nrows#0 {day}\n{ending}"));
+        // The second restart comes before any row.
         for _ in 0..2 {
             let tables = subtask.runner.snapshot();
             subtask = Subtask::new(&keyed);
@@ -211,6 +191,20 @@ fn two_fast_clocks_that_report_alone_after_restarts_are_not_followed_in_a_split_
         let script = format!("rows#{split} {night}\nclock 5\nrows#{split} {} 1", NOW + 1);
         assert_eq!(subtask.run(&script), Some(NOW + 1), "split {split}");
     }
+}
+
+#[test]
+fn fast_clock_that_reports_alone_after_restarts_is_not_followed() {
+    let night = vec![format!("{} 2", NOW + 9000); 300].join(" | ");
+    assert_night_is_not_followed(&format!("{NOW} 1 | {NOW} 2"), &night);
+    assert_night_is_not_followed(&format!("{NOW} 2 | {NOW} 2"), &night);
+}
+
+#[test]
+fn two_fast_clocks_that_report_alone_after_restarts_are_not_followed_in_a_split_that_was_punctual() {
+    let day = vec![format!("{NOW} 1"); 600].join(" | ");
+    let night = vec![format!("{0} 2 | {0} 3", NOW + 9000); 300].join(" | ");
+    assert_night_is_not_followed(&day, &night);
 }
 
 fn advancing() -> Subtask {
