@@ -85,6 +85,25 @@ async fn sink_with_fewer_subtasks_gets_the_rows_of_each_sender_in_order() {
     cluster.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sink_with_more_subtasks_gets_its_rows_by_their_order_key() {
+    let mut receivers_of_runs = Vec::new();
+    for partitioning in [Partitioning::Rebalance, Partitioning::Hash { columns: vec![0] }] {
+        let mut cluster = Cluster::start(1).await;
+        let source = vec![("count", Value::Integer(100)), ("one_by_one", Value::Bool(true))];
+        let sink = vec![("ordered", Value::Bool(true))];
+        let shape = Shape { sources: 1, sinks: 3, partitioning, source, sink, ..Shape::default() };
+        cluster.run(&shape.plan()).await;
+        cluster.ends(4).await;
+        let mut rows = cluster.sink.seen(|seen| seen.rows.clone());
+        rows.sort_by_key(|(_, number)| *number);
+        assert_eq!(rows.len(), 100);
+        receivers_of_runs.push(rows);
+        cluster.end().await;
+    }
+    assert_eq!(receivers_of_runs[0], receivers_of_runs[1]);
+}
+
 /// Who wants answers soon sets no buffer timeout. Such a job, once behind, stayed as slow as its batches were
 /// small.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -76,6 +76,9 @@ pub struct SinkProperties {
     pub takes_store_keys: bool,
     /// Columns by which its input must be partitioned, if any.
     pub partition_by: Option<Vec<String>>,
+    /// Columns whose equal values must stay in the order in which a subtask has sent them. Unlike
+    /// `partition_by`, this adds no exchange.
+    pub order_key: Vec<String>,
     /// Refuses a job with checkpoints whose input may delete a key of `partition_by`: says why, and what to
     /// set.
     pub refuses_deletions: Option<String>,

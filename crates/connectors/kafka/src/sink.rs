@@ -77,6 +77,7 @@ impl Sink for SinkSettings {
             takes: self.takes(input),
             // The changes of a row stay in order.
             partition_by: (self.takes_changes() && !self.key.is_empty()).then(|| self.key.clone()),
+            order_key: self.key.clone(),
             ..SinkProperties::default()
         })
     }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
+use weir_connector_api::Registry;
+use weir_core::key_hash::is_key_type;
 use weir_core::{Clock, WorkerId};
 use weir_graph::plan::PlannedRole;
-use weir_graph::{Edge, JobPlan};
+use weir_graph::{Edge, JobPlan, Partitioning};
 
 use super::{Deployment, Worker, invalid};
 use crate::channel::ChannelKey;
@@ -23,6 +25,7 @@ use crate::watermark_steps::WatermarkSteps;
 /// Connects the tasks of one attempt on this worker, to each other and to other workers.
 pub(super) struct ChannelWiring<'a> {
     worker: &'a WorkerId,
+    registry: &'a Registry,
     deployment: &'a Deployment,
     /// By edge.
     edge_names: Vec<Arc<str>>,
@@ -42,6 +45,7 @@ impl<'a> ChannelWiring<'a> {
         let (local, overtake_timers, links) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         ChannelWiring {
             worker: &worker.id,
+            registry: &worker.environment.registry,
             deployment,
             edge_names,
             local,
@@ -72,7 +76,7 @@ impl<'a> ChannelWiring<'a> {
         }
         for edge in plan.inputs_of(task.vertex) {
             let name = &self.edge_names[edge.id.index()];
-            if edge.partitioning == weir_graph::Partitioning::Broadcast {
+            if edge.partitioning == Partitioning::Broadcast {
                 gate.set_broadcast(edge.input);
             }
             if plan.is_timeless(edge) {
@@ -115,15 +119,7 @@ impl<'a> ChannelWiring<'a> {
                 let key = ChannelKey { edge: edge.id, source: task.subtask, target: target.subtask };
                 channels.push(self.channel(key, target)?);
             }
-            let first = task.subtask.index();
-            let mut partitioner =
-                Partitioner::new(&edge.partitioning, channels.len(), plan.options.key_group_count, first);
-            // A sink whose slots limit its parallelism gets rows in the same order as one without a limit.
-            // The plan has no `Rescale` for that, because stored checkpoints have rows in all these channels.
-            let head = plan.vertices[edge.target.index()].operators.first();
-            if senders > receivers && head.is_some_and(|head| head.role == PlannedRole::Sink) {
-                partitioner.keep_order();
-            }
+            let partitioner = self.partitioner(edge, task, channels.len());
             let writer =
                 EdgeWriter::new(partitioner, channels, options).sending_at(WatermarkSteps::of_job(plan));
             let writer = writer.carrying_provenance(plan.carries_provenance(edge));
@@ -131,6 +127,36 @@ impl<'a> ChannelWiring<'a> {
             writers.insert(edge.id, if is_exact { writer.keeping_rows_late() } else { writer });
         }
         Ok(writers)
+    }
+
+    /// Rows keep their order on the way to a sink with another parallelism, where the plan deals them out.
+    /// The plan does not say so, because stored checkpoints have rows in the channels of its edge.
+    fn partitioner(&self, edge: &Edge, sender: TaskKey, channel_count: usize) -> Partitioner {
+        let plan = &self.deployment.plan;
+        let (groups, first) = (plan.options.key_group_count, sender.subtask.index());
+        let mut partitioner = Partitioner::new(&edge.partitioning, channel_count, groups, first);
+        let is_dealt_out = edge.partitioning == Partitioning::Rebalance;
+        let head = plan.vertices[edge.target.index()].operators.first();
+        let Some(sink) = head.filter(|head| is_dealt_out && head.role == PlannedRole::Sink) else {
+            return partitioner;
+        };
+        let (senders, receivers) = parallelism(plan, edge);
+        if senders <= receivers {
+            let properties = self.registry.describe_sink(&sink.kind, &sink.settings, &edge.schema);
+            let key = properties.map(|properties| properties.order_key).unwrap_or_default();
+            if key.is_empty() {
+                return partitioner;
+            }
+            // By the key, all subtasks get rows. Any of its columns keep the rows of a key together.
+            let columns = key.iter().filter_map(|name| edge.schema.index_of(name).ok());
+            let has_hash = |index: &usize| is_key_type(edge.schema.field(*index).data_type());
+            let columns: Vec<usize> = columns.filter(has_hash).collect();
+            if !columns.is_empty() {
+                return Partitioner::new(&Partitioning::Hash { columns }, channel_count, groups, first);
+            }
+        }
+        partitioner.keep_order();
+        partitioner
     }
 
     fn channel(&mut self, key: ChannelKey, target: TaskKey) -> Result<ChannelSender, TaskError> {

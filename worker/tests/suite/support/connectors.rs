@@ -255,8 +255,9 @@ impl SinkFactory for Collect {
 
 #[async_trait]
 impl Sink for Collect {
-    fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
-        None
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        let order_key = settings.has("ordered").then(|| vec![input.field(0).name().clone()])?;
+        Some(SinkProperties { order_key, ..SinkProperties::default() })
     }
 
     async fn writer(self: Box<Self>, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
