@@ -59,7 +59,9 @@ pub(crate) fn entries(text: &str) -> Result<Config, String> {
 
 fn parse(text: &str) -> Result<Config, String> {
     let config = entries(text)?;
-    let values = config.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect();
+    let mut values = config.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect();
+    // A coordinator must start with the defaults that it had before its upgrade.
+    weir_graph::config::migrate_budget(&mut values);
     let mut problems = Vec::new();
     let options = JobOptions::read(&values, &mut problems);
     if let Some(problem) = problems.first() {

@@ -21,7 +21,10 @@ mod rewind;
 pub mod rocksdb;
 mod ttl;
 
-pub use budget::{BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget, FORMER_BUDGET_KEYS};
+pub use budget::{
+    BUDGET_KEYS, BUDGET_SHARE, BudgetAction, ErrorBudget, FORMER_BUDGET_KEYS, former_budget_problem,
+    migrate_budget,
+};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
 pub use duplicates::ALLOW_DUPLICATES;
 pub use keep_steps::KEEP_STEPS;

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use arrow_ipc::convert::try_schema_from_ipc_buffer;
 use arrow_ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteOptions, write_message};
 use arrow_schema::{Schema, SchemaRef};
-use weir_core::{EdgeId, OperatorUid, OutputTag, Value, VertexId};
+use weir_core::{EdgeId, OperatorUid, OutputTag, VertexId};
 use weir_graph::limits::{COLUMNS_MAX, OPERATORS_MAX, PARALLELISM_MAX};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{Edge, JobOptions, JobPlan, Partitioning, Phase, PlannedOperator, Route, Target, Vertex};
 
 use super::ConvertError;
+use super::submitted::config_from_proto;
 use super::value::{map_to_struct, struct_to_map};
 use crate::v1;
 
@@ -168,9 +169,8 @@ fn read_list<P, D>(
 fn options_from_config(
     config: impl IntoIterator<Item = (String, String)>,
 ) -> Result<JobOptions, ConvertError> {
-    let config = config.into_iter().map(|(name, text)| (name, Value::Text(text))).collect();
     let mut problems = Vec::new();
-    let options = JobOptions::read(&config, &mut problems);
+    let options = JobOptions::read(&config_from_proto(config), &mut problems);
     match problems.into_iter().next() {
         None => Ok(options),
         Some(problem) => Err(ConvertError::new(format!("config.{}", problem.field), problem.reason)),

@@ -2,6 +2,7 @@
 
 use arrow_schema::{DataType, Field};
 use proptest::prelude::*;
+use weir_core::Value;
 use weir_core::batch::{EVENT_TIME_KEY, event_time_type};
 
 use super::*;

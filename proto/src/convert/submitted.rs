@@ -1,7 +1,10 @@
 //! `weir.v1.JobGraph` <-> [`SubmittedJob`]. Only what would be dangerous to look at is refused here;
 //! everything else is the planner's, which answers with all problems at once.
 
+use std::collections::BTreeMap;
+
 use weir_core::Value;
+use weir_graph::config::migrate_budget;
 use weir_graph::limits::{INPUTS_MAX, OPERATORS_MAX};
 use weir_graph::written_secret::{CARRIED, NEEDS_SEALING};
 use weir_graph::{SubmittedJob, SubmittedOperator};
@@ -24,9 +27,18 @@ pub fn job_from_proto(mut job: v1::JobGraph) -> Result<SubmittedJob, ConvertErro
     };
     Ok(SubmittedJob {
         name: job.name,
-        config: job.config.into_iter().map(|(name, text)| (name, Value::Text(text))).collect(),
+        config: config_from_proto(job.config),
         operators: job.operators.into_iter().enumerate().map(read).collect::<Result<_, _>>()?,
     })
+}
+
+/// The configuration of a job or a plan in today's form. An earlier release may have stored or sent it.
+pub(super) fn config_from_proto(
+    config: impl IntoIterator<Item = (String, String)>,
+) -> BTreeMap<String, Value> {
+    let mut config = config.into_iter().map(|(name, text)| (name, Value::Text(text))).collect();
+    migrate_budget(&mut config);
+    config
 }
 
 fn operator_from_proto(operator: v1::Operator) -> Result<SubmittedOperator, ConvertError> {
@@ -82,6 +94,7 @@ fn operator_to_proto(operator: &SubmittedOperator) -> v1::Operator {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use weir_graph::config::{ErrorBudget, JobOptions};
 
     use super::*;
     use crate::convert::strategies;
@@ -100,6 +113,23 @@ mod tests {
         job.config.insert("slot.request.timeout".into(), Value::Null);
         let read = job_from_proto(job_to_proto(&job)).expect("right");
         assert_eq!(Vec::from_iter(read.config), [("parallelism.default".to_owned(), Value::from("2"))]);
+    }
+
+    #[test]
+    fn stored_switch_for_the_first_bad_record_becomes_a_budget_unless_the_job_has_one() {
+        let allows_none = |keys: &[(&str, &str)]| {
+            let config = keys.iter().map(|(key, text)| (format!("dead-letters.{key}"), (*text).to_owned()));
+            let stored = v1::JobGraph { config: config.collect(), ..Default::default() };
+            let mut problems = Vec::new();
+            let options = JobOptions::read(&job_from_proto(stored).expect("right").config, &mut problems);
+            assert!(problems.is_empty(), "{problems:?}");
+            options.budget.map(ErrorBudget::allows_no_bad_record)
+        };
+        assert_eq!(allows_none(&[("fail-on-first", "true")]), Some(true));
+        assert_eq!(allows_none(&[("fail-on-first", "false")]), None);
+        assert_eq!(allows_none(&[("fail-on-first", "true"), ("tolerated-operators", "src")]), Some(true));
+        assert_eq!(allows_none(&[("fail-on-first", "true"), ("budget.share", "none")]), Some(true));
+        assert_eq!(allows_none(&[("fail-on-first", "true"), ("budget.share", "1 %")]), Some(false));
     }
 
     #[test]

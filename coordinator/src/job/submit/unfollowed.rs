@@ -1,7 +1,8 @@
-//! Refuses the values of earlier connector settings that Weir does not follow (pure). The connectors accept
+//! Refuses the values of earlier settings that Weir does not follow (pure). Later steps accept or convert
 //! them, because stored jobs must open.
 
 use weir_core::{Problem, Value};
+use weir_graph::config::former_budget_problem;
 use weir_proto::{convert, v1};
 
 const STRICT: &str = "strict_booleans";
@@ -12,7 +13,9 @@ const IGNORE_PREFIX: &str = "ignore_id_prefix";
 ///
 /// **Errors**: one problem for each such value.
 pub(crate) fn only_followed(graph: v1::JobGraph) -> Result<v1::JobGraph, Vec<Problem>> {
-    let problems = Vec::from_iter(graph.operators.iter().filter_map(problem));
+    let config = graph.config.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
+    let mut problems = Vec::from_iter(former_budget_problem(&config));
+    problems.extend(graph.operators.iter().filter_map(problem));
     if problems.is_empty() { Ok(graph) } else { Err(problems) }
 }
 

@@ -1,9 +1,10 @@
 //! The keys of the error budget: how many bad records a job may have. Part of `config.rs`; the coordinator
 //! judges by it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weir_core::Settings;
+use weir_core::{Problem, Settings, Value};
 
 use super::{Key, duration, spelled};
 
@@ -18,9 +19,12 @@ const LEAST: &str = "dead-letters.budget.min-bad-records";
 
 const FAIL_ON_FIRST: &str = "dead-letters.fail-on-first";
 const TOLERATED: &str = "dead-letters.tolerated-operators";
-/// Keys of Weir 0.3, which stored jobs have. The first is read as a budget of zero. The second has no
-/// effect: that budget spares only the sources that ignore parse errors.
+/// Keys of Weir 0.3. They have no effect, and `true` is refused for the first.
 pub const FORMER_BUDGET_KEYS: [&str; 2] = [FAIL_ON_FIRST, TOLERATED];
+const SET_A_BUDGET: &str = "a job that ends fails at its first bad record anyway: remove this key. To fail a \
+                            stream too, set 'dead-letters.budget.share' to '0%', \
+                            'dead-letters.budget.min-bad-records' to '1' and 'dead-letters.budget.then' to \
+                            'fail'";
 
 const WINDOW_DEFAULT: Duration = Duration::from_secs(600);
 const ALARM: &str = "alarm";
@@ -81,13 +85,7 @@ impl ErrorBudget {
 
     /// Reads the keys; `None` without a share. Problems are recorded in `settings`.
     pub(super) fn read(settings: &Settings<'_>) -> Option<ErrorBudget> {
-        // A key that nobody reads would be refused as unknown.
-        settings.internal(TOLERATED);
-        let fails_on_first = settings.boolean(FAIL_ON_FIRST) == Some(true);
-        ErrorBudget::read_own_keys(settings).or(fails_on_first.then_some(ErrorBudget::NO_BAD_RECORD))
-    }
-
-    fn read_own_keys(settings: &Settings<'_>) -> Option<ErrorBudget> {
+        check_former_keys(settings);
         let window = duration(settings, WINDOW).unwrap_or(WINDOW_DEFAULT);
         if window < Duration::from_secs(1) {
             settings.problem(WINDOW, "must be a second or longer");
@@ -126,5 +124,32 @@ impl ErrorBudget {
             (THEN, then.to_owned()),
             (LEAST, budget.bad_records_min.to_string()),
         ]
+    }
+}
+
+fn check_former_keys(settings: &Settings<'_>) {
+    // A key that nobody reads would be refused as unknown.
+    settings.internal(TOLERATED);
+    if settings.boolean(FAIL_ON_FIRST) == Some(true) {
+        settings.problem(FAIL_ON_FIRST, SET_A_BUDGET);
+    }
+}
+
+/// The problem of a new job that asks for the switch of Weir 0.3, before [`migrate_budget`] can hide it.
+pub fn former_budget_problem(config: &BTreeMap<String, Value>) -> Option<Problem> {
+    let settings = Settings::new("", config);
+    check_former_keys(&settings);
+    settings.finish().into_iter().find(|problem| problem.field == FAIL_ON_FIRST)
+}
+
+/// Gives a stored job that failed on its first bad record a budget of zero, unless it has a budget.
+pub fn migrate_budget(config: &mut BTreeMap<String, Value>) {
+    if Settings::new("", config).boolean(FAIL_ON_FIRST) != Some(true) {
+        return;
+    }
+    config.remove(FAIL_ON_FIRST);
+    if Settings::new("", config).text(BUDGET_SHARE).is_none_or(|share| share.trim() == NONE) {
+        let keys = ErrorBudget::to_config(Some(&ErrorBudget::NO_BAD_RECORD));
+        config.extend(keys.into_iter().map(|(name, text)| (name.to_owned(), Value::Text(text))));
     }
 }

@@ -22,16 +22,15 @@ fn only_a_job_that_ends_and_allows_no_bad_record_needs_every_record() {
 }
 
 #[test]
-fn stored_keys_for_the_first_bad_record_become_a_budget_unless_the_job_has_one() {
-    let allows_none = |keys: &[(&str, &str)]| {
+fn switch_for_the_first_bad_record_is_refused_unless_it_is_off() {
+    let planned = |value: &str| {
         let mut job = job(1, vec![source(), operator("out", "out", &["src"], &[])]);
-        job.config.extend(keys.iter().map(|(key, value)| (format!("dead-letters.{key}"), (*value).into())));
-        plan(&job, &FakeCatalog).unwrap().options.budget.map(|budget| budget.allows_no_bad_record())
+        job.config.insert("dead-letters.fail-on-first".to_owned(), value.into());
+        job.config.insert("dead-letters.tolerated-operators".to_owned(), "src".into());
+        plan(&job, &FakeCatalog).map(|plan| plan.options.budget)
     };
-    assert_eq!(allows_none(&[("fail-on-first", "true")]), Some(true));
-    assert_eq!(allows_none(&[("fail-on-first", "false")]), None);
-    assert_eq!(allows_none(&[("fail-on-first", "true"), ("tolerated-operators", "src")]), Some(true));
-    assert_eq!(allows_none(&[("fail-on-first", "true"), ("budget.share", "1 %")]), Some(false));
+    assert_eq!(planned("false").unwrap(), None);
+    assert!(planned("true").unwrap_err()[0].reason.contains("'dead-letters.budget.share' to '0%'"));
 }
 
 /// Also of both phases of a window, of sinks, and of what the planner inserts; not of what is read by name,
