@@ -10,6 +10,8 @@ mod job_test;
 mod languages;
 #[path = "local/own_file.rs"]
 mod own_file;
+#[path = "local/removed_options.rs"]
+mod removed_options;
 
 use std::process::{Command, Output, Stdio};
 

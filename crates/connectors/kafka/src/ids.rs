@@ -119,5 +119,11 @@ mod tests {
         carry_over(&stored, &mut planned);
         assert_eq!(read(&planned).beginning(), "team-weir-");
         assert_eq!(read(&planned).earlier.as_deref(), Some(""));
+
+        // The refusal of the setting advises to remove it together with the prefix.
+        let mut advised = BTreeMap::new();
+        carry_over(&stored, &mut advised);
+        assert_eq!(read(&advised).beginning(), "weir-");
+        assert_eq!(read(&advised).earlier.as_deref(), Some(""));
     }
 }
