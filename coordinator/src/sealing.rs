@@ -34,11 +34,16 @@ const WEBHOOK_AT_STANDBY: &str = "the path and the headers of a webhook may be s
 
 /// Who gets the secrets.
 #[derive(Clone, Copy)]
-pub(crate) enum Owner {
+pub(crate) enum Owner<'a> {
     /// One submission.
     Job,
     /// All revisions of a name: the same script must give the same graph.
-    NamedJob { has_standby: bool },
+    NamedJob,
+    /// A named job that is copied to a standby site, which lacks the key.
+    CopiedJob {
+        /// The operators of its present revision.
+        present: &'a [v1::Operator],
+    },
 }
 
 /// Gives this process the keys of the cluster, and returns the one to seal with.
@@ -81,7 +86,7 @@ pub(crate) fn check_policy() -> Result<(), String> {
 /// **Errors**: it has a sealed secret already, or this cluster takes none from it.
 pub(crate) async fn sealed(
     mut graph: v1::JobGraph,
-    owner: Owner,
+    owner: Owner<'_>,
     meta: &dyn MetaLog,
 ) -> Result<v1::JobGraph, Vec<Problem>> {
     graph.config.remove(NEEDS_SEALING);
@@ -100,17 +105,21 @@ pub(crate) async fn sealed(
     let mut has_pickles = false;
     for operator in &mut graph.operators {
         has_pickles |= carry_pickles(operator);
-        if webhooks::carry(operator) && matches!(owner, Owner::NamedJob { has_standby: true }) {
-            return Err(refusal(operator.uid.clone(), WEBHOOK_AT_STANDBY.to_owned()));
+        match owner {
+            Owner::CopiedJob { present } if webhooks::has_new_secret(operator, present) => {
+                return Err(refusal(operator.uid.clone(), WEBHOOK_AT_STANDBY.to_owned()));
+            }
+            Owner::CopiedJob { .. } => {}
+            Owner::Job | Owner::NamedJob => webhooks::carry(operator),
         }
     }
     let Some(uid) = written.clone().or_else(|| first_with(&graph, CARRIED)) else { return Ok(graph) };
     let scope = match owner {
-        Owner::NamedJob { has_standby: true } if written.is_none() => Err(PICKLES_AT_STANDBY.to_owned()),
-        Owner::NamedJob { has_standby: true } => {
+        Owner::CopiedJob { .. } if written.is_none() => Err(PICKLES_AT_STANDBY.to_owned()),
+        Owner::CopiedJob { .. } => {
             Err(format!("passwords and keys in a script do not reach the standby site: write {CURE}"))
         }
-        Owner::NamedJob { .. } => Ok(graph.name.clone().into_bytes()),
+        Owner::NamedJob => Ok(graph.name.clone().into_bytes()),
         Owner::Job => drawn::<32>().map(Vec::from),
     };
     let scope = scope.map_err(|reason| refusal(uid.clone(), reason))?;
@@ -361,7 +370,7 @@ mod tests {
         let reference = format!("env:{}", sealed_names(&kept.operators[0])[0]);
         assert_eq!(written_secret::open(&reference), Some(Ok("sesame".to_owned())));
 
-        let with_standby = Owner::NamedJob { has_standby: true };
+        let with_standby = Owner::CopiedJob { present: &[] };
         let refused = sealed(stage("map", "sesame", true), with_standby, &meta).await.unwrap_err();
         assert_eq!(refused[0].reason, PICKLES_AT_STANDBY);
         let open = stage("map", "code", false);
@@ -382,10 +391,16 @@ mod tests {
         assert_eq!(kept, job(&format!("https://h/${{{reference}}}")));
         assert_eq!(written_secret::open(&reference), Some(Ok("sesame".to_owned())));
 
-        let with_standby = Owner::NamedJob { has_standby: true };
+        let with_standby = Owner::CopiedJob { present: &[] };
         let refused = sealed(job("https://h/sesame"), with_standby, &meta).await.unwrap_err();
         assert_eq!(refused[0].reason, WEBHOOK_AT_STANDBY);
         assert_eq!(sealed(job("${env:HOOK}"), with_standby, &meta).await.unwrap(), job("${env:HOOK}"));
+
+        let stored_in_the_clear = job("https://h/sesame");
+        let upgraded = Owner::CopiedJob { present: &stored_in_the_clear.operators };
+        assert_eq!(sealed(job("https://h/sesame"), upgraded, &meta).await.unwrap(), stored_in_the_clear);
+        let refused = sealed(job("https://h/other"), upgraded, &meta).await.unwrap_err();
+        assert_eq!(refused[0].reason, WEBHOOK_AT_STANDBY);
     }
 
     /// A job with one function, in the setting `place`.
@@ -465,7 +480,7 @@ mod tests {
             |name: &str, owner| sealed(v1::JobGraph { name: name.into(), ..graph.clone() }, owner, &meta);
         let open =
             |of: &v1::JobGraph| written_secret::open(&format!("env:{}", sealed_names(&of.operators[0])[0]));
-        let named = Owner::NamedJob { has_standby: false };
+        let named = Owner::NamedJob;
 
         let mut first = seal("a", named).await.unwrap();
         assert_eq!((has(&first, CARRIED), open(&first)), (false, Some(Ok("sesame".to_owned()))));
@@ -473,7 +488,7 @@ mod tests {
         assert_ne!(first.operators, seal("b", named).await.unwrap().operators);
         let other = seal("a", Owner::Job).await.unwrap();
         assert_ne!(other, seal("a", Owner::Job).await.unwrap());
-        assert!(seal("a", Owner::NamedJob { has_standby: true }).await.is_err());
+        assert!(seal("a", Owner::CopiedJob { present: &[] }).await.is_err());
         assert_eq!(sealed(first.clone(), Owner::Job, &meta).await.unwrap_err()[0].reason, COPIED);
 
         replace_restored(&mut first, &other.operators);

@@ -33,12 +33,17 @@ fn options(settings: &mut BTreeMap<String, Value>) -> Vec<(String, &mut String)>
     options
 }
 
-/// Makes the path, the query and the headers of a webhook written secrets. Returns whether it found any.
-pub(super) fn carry(operator: &mut v1::Operator) -> bool {
+/// The settings of an operator if it is a webhook.
+fn webhook_settings(operator: &v1::Operator) -> Option<BTreeMap<String, Value>> {
     if operator.kind != HTTP_SINK {
-        return false;
+        return None;
     }
-    let Ok(mut settings) = convert::struct_to_map(operator.settings.clone()) else { return false };
+    convert::struct_to_map(operator.settings.clone()).ok()
+}
+
+/// Makes the path, the query and the headers of a webhook written secrets.
+pub(super) fn carry(operator: &mut v1::Operator) {
+    let Some(mut settings) = webhook_settings(operator) else { return };
     let mut has_carried = false;
     for (key, text) in options(&mut settings) {
         if let Some((clear, secret)) = split_webhook_option(&key, text) {
@@ -49,7 +54,23 @@ pub(super) fn carry(operator: &mut v1::Operator) -> bool {
     if has_carried {
         operator.settings = Some(convert::map_to_struct(&settings));
     }
-    has_carried
+}
+
+/// Whether a webhook writes out a secret that none of the `stored` operators has in the clear. Weir 0.3
+/// stored them so, and to store the same again reveals nothing.
+pub(super) fn has_new_secret(operator: &v1::Operator, stored: &[v1::Operator]) -> bool {
+    let known = Vec::from_iter(stored.iter().flat_map(clear_secrets));
+    clear_secrets(operator).iter().any(|secret| !known.contains(secret))
+}
+
+/// The parts of a webhook that [`carry`] would take.
+fn clear_secrets(operator: &v1::Operator) -> Vec<String> {
+    let mut settings = webhook_settings(operator).unwrap_or_default();
+    let mut secrets = Vec::new();
+    for (key, text) in options(&mut settings) {
+        secrets.extend(split_webhook_option(&key, text).map(|(_, secret)| secret.to_owned()));
+    }
+    secrets
 }
 
 /// The secrets of the webhooks in a job file, each after what precedes it in its line.

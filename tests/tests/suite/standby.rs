@@ -13,6 +13,8 @@ use weir_testkit::S3Server;
 use weir_testkit::s3_server::{ACCESS_KEY, BUCKET, SECRET_KEY};
 use weir_tests::{Cluster, ClusterOptions, eventually, files_below, run};
 
+use crate::webhooks::Webhook;
+
 /// Every second row repeats an early id, which only the state holds back.
 const JOB: &str = "
 name: orders
@@ -379,4 +381,28 @@ fn status_notices_an_emptied_bucket_and_a_dry_run_one_that_takes_no_writes() {
     drop(fs::remove_dir(&probes));
     fs::write(probes, "").unwrap();
     west.refuses("standby promote --dry-run", "cannot use the standby bucket");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn webhook_whose_path_is_refused_gets_its_rows_through_a_reference() {
+    let (here, webhook) = (TempDir::new().unwrap(), Webhook::default());
+    webhook.answers(200);
+    let url = webhook.start() + "sesame";
+    let standby = format!("site=east;dir={}/copies", here.path().display());
+    let environment = [
+        ("WEIR_STANDBY", standby.as_str()),
+        ("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1"),
+        ("HOOK", url.as_str()),
+    ];
+    let east = Site::with(&environment, here.path());
+    let orders = fs::read_to_string(here.path().join("orders.yaml")).unwrap();
+    for (file, url) in [("written.yaml", url.as_str()), ("referred.yaml", "${env:HOOK}")] {
+        let hook = format!("  - {{uid: hook, kind: http_sink, input: ids, url: '{url}'}}\n");
+        fs::write(here.path().join(file), orders.clone() + &hook).unwrap();
+    }
+    east.refuses("apply -f written.yaml", "write references such as '${env:NAME}'");
+    east.says("apply -f referred.yaml", "Revision 1 runs");
+    let has_row = |id: u32| webhook.bodies().contains(&format!("{{\"id\":{id}}}"));
+    eventually("the first rows", || (0..3).all(has_row));
 }

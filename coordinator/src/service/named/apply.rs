@@ -316,13 +316,20 @@ impl NamedJobs {
 
     /// With its functions, and its secrets sealed. Those of a stored revision are sealed already.
     async fn completed(&self, graph: v1::JobGraph, is_stored: bool) -> Result<v1::JobGraph, Vec<Problem>> {
-        let (owner, meta) = (Owner::NamedJob { has_standby: self.site.is_some() }, &self.context.meta);
-        let graph = if is_stored {
-            graph
-        } else {
-            sealing::sealed(only_followed(graph)?, owner, meta.as_ref()).await?
-        };
+        let graph = if is_stored { graph } else { self.sealed(only_followed(graph)?).await? };
         with_functions(graph, &self.context).await
+    }
+
+    async fn sealed(&self, graph: v1::JobGraph) -> Result<v1::JobGraph, Vec<Problem>> {
+        let meta = self.context.meta.as_ref();
+        if self.site.is_none() {
+            return sealing::sealed(graph, Owner::NamedJob, meta).await;
+        }
+        // A new job has no revision. One that cannot be read excuses no secret either.
+        let target = self.book_of(&graph.name).target;
+        let declared = self.context.named.declaration(&graph.name, target).await;
+        let present = declared.map(|declared| declared.graph.operators).unwrap_or_default();
+        sealing::sealed(graph, Owner::CopiedJob { present: &present }, meta).await
     }
 
     /// Waits for a change of the job that is under way, at most for [`CHANGE_WAIT`].
