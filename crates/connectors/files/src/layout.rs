@@ -94,7 +94,7 @@ impl Sniffer {
         let front = &front[..front.len().min(FRONT_BYTES)];
         let mut text = front.strip_prefix(BYTE_ORDER_MARK).unwrap_or(front).to_vec();
         let has_returns = match &self.format {
-            Format::Csv { has_header, options } => {
+            Format::Csv { has_header, options, .. } => {
                 csv::has_return_line_ends(&text, options.syntax, *has_header)
             }
             _ => !text.contains(&b'\n') && text.windows(3).any(|bytes| bytes == b"}\r{"),
@@ -104,7 +104,7 @@ impl Sniffer {
         }
         let mut layout = Layout { has_returns, ..Layout::default() };
         match &self.format {
-            Format::Csv { has_header: true, options } => {
+            Format::Csv { has_header: true, options, .. } => {
                 let dialect = Dialect::of(&text, &self.schema, options, self.guesses);
                 layout.sample = text[dialect.title_bytes..].to_vec();
                 if dialect.title_bytes > 0 {

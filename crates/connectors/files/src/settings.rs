@@ -69,6 +69,8 @@ pub enum Format {
     Csv {
         /// Whether the first record of each file names the columns.
         has_header: bool,
+        /// Whether a header may have only the declared columns. SQL sets it for `*` over a sampled path.
+        refuses_other_columns: bool,
         /// How to read it.
         options: csv::CsvOptions,
     },
@@ -333,8 +335,9 @@ impl SourceSettings {
             Format::Protobuf(of_type) => {
                 SplitDecoder::Protobuf(Box::new(DelimitedDecoder::new(of_type, schema)?))
             }
-            Format::Csv { options, .. } => {
+            Format::Csv { options, refuses_other_columns, .. } => {
                 let decoder = csv::Decoder::new(schema, options.clone())?;
+                let decoder = decoder.refusing_other_columns(*refuses_other_columns);
                 SplitDecoder::Csv(Box::new(decoder.with_notation(&self.layout.notation)))
             }
         })
@@ -428,7 +431,8 @@ fn read_format(
             if syntax.has_comments && has_header != Some(false) {
                 settings.problem("comments", "needs 'header: false': a header cannot follow comments");
             }
-            Some(Format::Csv { has_header: has_header.unwrap_or(true), options })
+            let refuses_other_columns = settings.internal("refuses_other_columns").is_some();
+            Some(Format::Csv { has_header: has_header.unwrap_or(true), refuses_other_columns, options })
         }
         Some(word) => {
             for field in csv::SYNTAX_FIELDS.into_iter().chain(["header", "null", "quoted_newlines"]) {

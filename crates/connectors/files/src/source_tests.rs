@@ -232,6 +232,21 @@ fn csv_is_cut_only_where_quotes_cannot_hide_line_ends() {
 }
 
 #[test]
+fn column_beyond_the_sample_stops_only_a_source_that_is_asked_for_all() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("a.csv");
+    let all = settings(&path, &[("refuses_other_columns", true.into())]);
+    std::fs::write(&path, "n,\n7,\n").expect("writes");
+    assert_eq!(read_all(&all, 1).expect("a column without a name is none").numbers(), [7]);
+
+    std::fs::write(&path, "n,tip\n7,2\n").expect("writes");
+    let error = read_all(&all, 1).expect_err("it has another column");
+    assert_eq!(error.code, "file-header");
+    assert!(error.message.contains("the column 'tip', which the sampled files lack"), "{error}");
+    assert_eq!(read_all(&settings(&path, &[]), 1).expect("it reads named columns").numbers(), [7]);
+}
+
+#[test]
 fn splits_in_time_order_hold_the_watermark_only_when_they_begin() {
     let directory = tempfile::tempdir().expect("a directory");
     for name in ["a.json", "b.json"] {

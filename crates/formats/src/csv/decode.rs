@@ -174,6 +174,8 @@ pub struct Decoder {
     options: CsvOptions,
     /// Whether each record has its length before it, and is a row or a bad record whatever it has.
     is_of_messages: bool,
+    /// Whether a header must have no named column beside those of the schema.
+    refuses_other_columns: bool,
     /// Index of the field for each column.
     field_numbers: Vec<usize>,
     field_count: usize,
@@ -212,6 +214,7 @@ impl Decoder {
             schema,
             options,
             is_of_messages: false,
+            refuses_other_columns: false,
             fields: Vec::new(),
             unquoted: Vec::new(),
             notations: Vec::new(),
@@ -225,6 +228,11 @@ impl Decoder {
     /// of a file is: its neighbours would get its offset and its key.
     pub fn of_messages(self) -> Self {
         Decoder { is_of_messages: true, ..self }
+    }
+
+    /// Lets it refuse a header with a column that the schema lacks.
+    pub fn refusing_other_columns(self, refuses_other_columns: bool) -> Self {
+        Decoder { refuses_other_columns, ..self }
     }
 
     /// Lets it read dates and numbers in other spellings than the usual one.
@@ -314,6 +322,14 @@ impl Decoder {
                     return Err(format!("the column '{name}' may be '{one}' or '{other}' of the header"));
                 }
             };
+        }
+        let is_other = |number: &usize| !names[*number].is_empty() && !self.field_numbers.contains(number);
+        if let Some(other) = (0..names.len()).find(|number| self.refuses_other_columns && is_other(number)) {
+            return Err(format!(
+                "the header has the column '{}', which the sampled files lack: name the columns in place of \
+                 `*`, or read this file by itself",
+                names[other]
+            ));
         }
         self.field_count = names.len();
         Ok(end)

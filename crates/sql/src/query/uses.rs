@@ -12,10 +12,11 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use self::positions::ColumnsOfPath;
 pub use self::positions::ResultColumns;
+use self::positions::{ColumnsOfPath, PathsByText};
 use super::ast::{Body, Constraint, From, Item, Query, QueryIndex, Select, Source};
 use super::{on_large_stack, parse};
+use crate::syntax::Path;
 
 /// The functions that take any type, and whose result shows how a value is written.
 const TEXT_FUNCTIONS: &str = "CONCAT CONCAT_WS IS_ALPHA IS_DECIMAL IS_DIGIT PRINTF HASH_CODE JSON_ARRAY \
@@ -41,6 +42,8 @@ pub struct ColumnUses {
     pub words: Names,
     /// Those that are read though no word may name them, as behind `*`.
     read_unnamed: Names,
+    /// The tables and views of which `*` reads all columns.
+    whole_tables: PathsByText,
     /// Those that are part of an expression, and not just selected or grouped by.
     pub examined: Names,
     /// The names that `AS` or a list of names gives to items.
@@ -94,6 +97,12 @@ impl ColumnUses {
     /// Counts columns as read, such as those of the statement's result.
     pub fn add_read(&mut self, columns: &ResultColumns) {
         self.read_unnamed.extend(columns.names());
+        self.whole_tables.extend(columns.whole_tables.clone());
+    }
+
+    /// The tables and views of which `*` reads all columns, in the queries since the last call.
+    pub fn take_whole_tables(&mut self) -> Vec<Path> {
+        std::mem::take(&mut self.whole_tables).into_values().collect()
     }
 
     /// Counts the names that a list gives to the columns of a query, as in `CREATE VIEW v (a, b)`.

@@ -22,6 +22,8 @@ pub(super) struct Reading {
     keys: BTreeSet<String>,
     /// The files among them.
     files: Vec<(Path, FileTable)>,
+    /// The files that go on beyond their sample, and of which `*` reads all columns.
+    whole_files: Vec<FileTable>,
     pub(super) uses: ColumnUses,
     /// The columns that it may read.
     read: Names,
@@ -57,7 +59,7 @@ impl Reading {
         texts
     }
 
-    /// Makes a field beyond the sample a bad record if `*` asks this source for all fields. A source with
+    /// Makes the source refuse a field or column beyond the sample if `*` asks it for all. A source with
     /// fewer columns would take the others for unknown.
     fn refuse_late_fields(&self, source: &mut SubmittedOperator) {
         let text = |name: &str| source.settings.get(name).and_then(Value::as_text);
@@ -65,16 +67,19 @@ impl Reading {
         let has = |name: &str| {
             schema.iter().any(|column| column.as_map().and_then(|of| of.get("name")?.as_text()) == Some(name))
         };
-        let is_read_whole = |(_, file): &(Path, FileTable)| {
-            let names = || file.columns.iter().map(|column| &column.name);
-            file.is_partial
-                && file.options.get("path").map(String::as_str) == text("path")
-                && names().all(|name| has(name) || file.partitioned_by.contains(name))
-                && names().any(|name| has(name) && !self.uses.words.contains(name))
+        let is_read_whole = |file: &FileTable| {
+            file.options.get("path").map(String::as_str) == text("path")
+                && file.columns.iter().all(|of| has(&of.name) || file.partitioned_by.contains(&of.name))
         };
-        if text("format") == Some("json") && self.files.iter().any(is_read_whole) {
-            source.settings.insert("unknown_fields".to_owned(), Value::from("refuse"));
+        if !self.whole_files.iter().any(is_read_whole) {
+            return;
         }
+        let (name, value) = match text("format") {
+            Some("json") => ("unknown_fields", Value::from("refuse")),
+            Some("csv") => ("refuses_other_columns", Value::Bool(true)),
+            _ => return,
+        };
+        source.settings.insert(name.to_owned(), value);
     }
 
     /// Whether one of these names may stand for any column, as a measure of `MATCH_RECOGNIZE` does.
@@ -145,6 +150,7 @@ impl Session {
     pub(super) fn reading(&self, statement: &Statement) -> Reading {
         let namespace = &self.catalog.namespace;
         let mut reading = Reading::default();
+        let mut whole_keys = BTreeSet::<String>::new();
         // Each query, with its view if it has one.
         let mut queries =
             Vec::from_iter(statement.queries().into_iter().map(|tokens| (tokens, None::<&View>)));
@@ -159,9 +165,13 @@ impl Session {
                 Some(view) => {
                     let names = ResultColumns::named(column_names(catalog, &view.name));
                     reading.uses.add_names(&columns, &names);
+                    if whole_keys.contains(&view.name) {
+                        reading.uses.add_read(&columns);
+                    }
                 }
                 None => reading.uses.add_read(&columns),
             }
+            whole_keys.extend(reading.uses.take_whole_tables().iter().filter_map(key_of));
             for key in query::paths(tokens).iter().filter_map(key_of) {
                 if reading.keys.insert(key.clone()) {
                     reading.files.extend(self.files.get(&key).cloned());
@@ -169,6 +179,8 @@ impl Session {
                 }
             }
         }
+        let whole_files = whole_keys.iter().filter_map(|key| self.files.get(key)).map(|(_, file)| file);
+        reading.whole_files = whole_files.filter(|file| file.is_partial).cloned().collect();
         reading.read = reading.uses.read();
         let tables = reading.keys.iter().filter_map(|key| self.catalog.tables.get(key));
         let columns = tables.flat_map(|table| &table.columns).map(|column| column.column.name.clone());

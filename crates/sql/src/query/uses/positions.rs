@@ -17,6 +17,9 @@ const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 /// Gives the names of the columns of a table or view, in their order.
 pub type ColumnsOfPath<'a> = &'a (dyn Fn(&Path) -> Vec<String> + Sync);
 
+/// Paths by their parts, so that each occurs once however often it is read.
+pub(super) type PathsByText = BTreeMap<Vec<String>, Path>;
+
 /// The columns of a query or a relation.
 #[derive(Clone, Debug, Default)]
 pub struct ResultColumns {
@@ -24,13 +27,15 @@ pub struct ResultColumns {
     positions: Vec<Names>,
     /// Whether the order is not known, so that a position may hold any of the names.
     is_unordered: bool,
+    /// The tables and views of which it has all columns, whichever those are, as behind `*`.
+    pub(super) whole_tables: PathsByText,
 }
 
 impl ResultColumns {
     /// The columns with these names.
     pub fn named(names: impl IntoIterator<Item = String>) -> Self {
         let positions = names.into_iter().map(|name| Names::from([name])).collect();
-        ResultColumns { positions, is_unordered: false }
+        ResultColumns { positions, ..ResultColumns::default() }
     }
 
     /// The names of all columns.
@@ -45,6 +50,7 @@ impl ResultColumns {
     fn append(&mut self, other: &ResultColumns) {
         self.positions.extend(other.positions.iter().cloned());
         self.is_unordered |= other.is_unordered;
+        self.whole_tables.extend(other.whole_tables.clone());
     }
 
     /// The names that `ORDER BY number` may mean.
@@ -68,7 +74,8 @@ impl ColumnUses {
             let neighbours = names.iter().zip(names.iter().skip(1));
             self.renamed.extend(neighbours.map(|(name, next)| [name.clone(), next.clone()]));
         }
-        ResultColumns { positions, is_unordered }
+        let whole_tables = left.whole_tables.clone().into_iter().chain(right.whole_tables.clone()).collect();
+        ResultColumns { positions, is_unordered, whole_tables }
     }
 }
 
@@ -109,7 +116,7 @@ impl PositionWalk<'_> {
             Body::Select(select) => self.select(select),
             Body::Values(rows) => {
                 let width = rows.first().map_or(0, Vec::len);
-                ResultColumns { positions: vec![Names::new(); width], is_unordered: false }
+                ResultColumns { positions: vec![Names::new(); width], ..ResultColumns::default() }
             }
             Body::Table(factor) => self.factor(factor),
             Body::Nested(index) => self.results[*index].clone(),
@@ -239,7 +246,9 @@ impl PositionWalk<'_> {
     /// The columns of a query of `WITH`, or else of a table or view.
     fn named(&self, path: &Path) -> ResultColumns {
         let Some((alias, index)) = self.visible_definition(path) else {
-            return ResultColumns::named((self.columns_of)(path));
+            let columns = ResultColumns::named((self.columns_of)(path));
+            let parts = path.within.iter().chain([&path.name]).map(|part| part.text.clone()).collect();
+            return ResultColumns { whole_tables: PathsByText::from([(parts, path.clone())]), ..columns };
         };
         if alias.columns.is_empty() { self.results[*index].clone() } else { columns_of_alias(alias) }
     }

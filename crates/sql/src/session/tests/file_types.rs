@@ -51,11 +51,20 @@ fn field_beyond_the_sample_is_refused_only_if_all_fields_are_asked_for() {
         ("SELECT note FROM (SELECT * FROM 'large.json')", false),
         ("SELECT amount, serial, paid, fee, note FROM 'large.json'", false),
         ("SELECT * FROM 'small.json'", false),
-        ("SELECT * FROM 'large'", false),
+        ("SELECT * FROM 'large.json' WHERE CONCAT(amount, serial, paid, fee) <> note", true),
+        ("SELECT * FROM (SELECT amount, serial, paid, fee, note FROM 'large.json')", false),
+        ("SELECT * FROM 'large'", true),
+        ("WITH w AS (SELECT * FROM 'large') SELECT w.* FROM w", true),
+        ("CREATE VIEW v AS SELECT * FROM 'large'; SELECT * FROM v", true),
+        ("CREATE VIEW v AS SELECT * FROM 'large'; SELECT note FROM v", false),
+        ("SELECT COUNT(*) FROM (SELECT DISTINCT * FROM 'large')", true),
+        ("SELECT COUNT(*) FROM 'large'", false),
+        ("SELECT * FROM 'small'", false),
     ] {
         let steps = prepare(&mut session(), script).expect(script);
         let Some(Step::Select(prepared, _)) = steps.last() else { panic!("{script}") };
-        let found = prepared.job.operators.iter().any(|of| of.settings.contains_key("unknown_fields"));
+        let setting = if script.contains(".json") { "unknown_fields" } else { "refuses_other_columns" };
+        let found = prepared.job.operators.iter().any(|of| of.settings.contains_key(setting));
         assert_eq!(found, refuses, "{script}");
     }
 }
