@@ -236,10 +236,10 @@ fn column_beyond_the_sample_stops_only_a_source_that_is_asked_for_all() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("a.csv");
     let all = settings(&path, &[("refuses_other_columns", true.into())]);
-    std::fs::write(&path, "n,\n7,\n").expect("writes");
+    std::fs::write(&path, "s,n,\na,7,\n").expect("writes");
     assert_eq!(read_all(&all, 1).expect("a column without a name is none").numbers(), [7]);
 
-    std::fs::write(&path, "n,tip\n7,2\n").expect("writes");
+    std::fs::write(&path, "s,n,tip\na,7,2\n").expect("writes");
     let error = read_all(&all, 1).expect_err("it has another column");
     assert_eq!(error.code, "file-header");
     assert!(error.message.contains("the column 'tip', which the sampled files lack"), "{error}");

@@ -247,7 +247,8 @@ impl PositionWalk<'_> {
     fn named(&self, path: &Path) -> ResultColumns {
         let Some((alias, index)) = self.visible_definition(path) else {
             let columns = ResultColumns::named((self.columns_of)(path));
-            let parts = path.within.iter().chain([&path.name]).map(|part| part.text.clone()).collect();
+            let parts: Vec<String> =
+                path.within.iter().chain([&path.name]).map(|part| part.text.clone()).collect();
             return ResultColumns { whole_tables: PathsByText::from([(parts, path.clone())]), ..columns };
         };
         if alias.columns.is_empty() { self.results[*index].clone() } else { columns_of_alias(alias) }
