@@ -129,7 +129,8 @@ fn build_over(
         tails,
         growth: Growth::new(&context.stores),
         repeats: repeats(top),
-        keeps_latest: keeps_latest(top, &format, input),
+        is_newest_first: is_newest_first(&format, input),
+        is_deduplication: is_deduplication(top),
         watermark: EventTime::MIN,
         format,
         shown: ShownRows::default(),
@@ -154,11 +155,14 @@ fn repeats(top: &updating::TopN) -> bool {
     top.folding.state_ttl.is_some() && top.limit == 1 && top.ties == Some(Ties::Last)
 }
 
-/// Whether it deduplicates by event time, like `last_by_key`.
-fn keeps_latest(top: &updating::TopN, format: &RowFormat, input: &SchemaRef) -> bool {
-    let is_by_event_time =
-        event_time_index(input).is_some_and(|time| format.only_descending_column() == Some(time));
-    is_by_event_time && top.end() == 1 && top.ties == Some(Ties::Last)
+/// Whether the order begins with the descending event time, so that a row from the future would stay first.
+fn is_newest_first(format: &RowFormat, input: &SchemaRef) -> bool {
+    event_time_index(input).is_some_and(|time| format.leading_descending_column() == Some(time))
+}
+
+/// Whether it keeps one row of each key, like `last_by_key`.
+fn is_deduplication(top: &updating::TopN) -> bool {
+    top.end() == 1 && (!top.partition.is_empty() || top.ties == Some(Ties::Last))
 }
 
 /// The rows of all partitions, in order.
@@ -173,7 +177,7 @@ trait Lists: Contents {
         tails: &mut Tails,
     ) -> weir_state::Result<Vec<u32>>;
 
-    /// In the next batch, a latest row from the future gives way, unless rows can be taken back.
+    /// In the next batch, a first row from the future gives way, unless rows can be taken back.
     fn note_present(&mut self, _present: Present) {}
 
     /// Memory is short: moves the rows that large partitions do not show to their tails.
@@ -227,7 +231,8 @@ struct RunningTopN<L: Lists> {
     /// Whether a row replaces the one in its place, or is taken back before.
     is_upsert: bool,
     repeats: bool,
-    keeps_latest: bool,
+    is_newest_first: bool,
+    is_deduplication: bool,
     watermark: EventTime,
     has_rank: bool,
     is_finished: bool,
@@ -427,7 +432,8 @@ impl<L: Lists> Folded for RunningTopN<L> {
         let was_absent = (self.expired_keys == ExpiredKeys::Replaced)
             .then(|| Vec::from_iter(keys.ids().iter().map(|id| columns.version(*id) <= 0)));
         columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
-        if self.keeps_latest {
+        // An input that ends has no watermark, and its sorted rows may lie ahead on purpose.
+        if self.is_newest_first && (self.is_deduplication || self.watermark > EventTime::MIN) {
             columns.contents.note_present(Present::new(self.watermark, self.clock.wall_unix_us()));
         }
         let rows = self.format.rows_of(batch.records.columns());

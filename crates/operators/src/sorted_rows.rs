@@ -105,12 +105,10 @@ impl RowFormat {
         self.ties
     }
 
-    /// The column of an order that has only one, which descends.
-    pub(crate) fn only_descending_column(&self) -> Option<usize> {
-        match self.order_columns[..] {
-            [(column, options)] if options.descending => Some(self.visible[column]),
-            _ => None,
-        }
+    /// The first column of the order, if it descends.
+    pub(crate) fn leading_descending_column(&self) -> Option<usize> {
+        let (column, options) = self.order_columns.first()?;
+        options.descending.then(|| self.visible[*column])
     }
 
     pub(crate) fn fields(&self) -> &Fields {

@@ -36,7 +36,7 @@ pub(super) struct ShortLists {
     /// The ranks after `offset` and up to `end` are shown.
     offset: usize,
     end: usize,
-    /// Only if each list is the latest row by event time.
+    /// Only if each list begins with its latest row by event time.
     present: Option<Present>,
 }
 
@@ -129,7 +129,8 @@ impl ShortLists {
     /// The lists that some rows change.
     fn merged<'a>(&'a self, candidates: &Candidates, orders: &'a Orders) -> NewLists<'a> {
         let wins_ties = self.format.ties() == TieOrder::LastInFront;
-        let (mut entries, mut lens) = (Vec::with_capacity(candidates.next.len()), Vec::new());
+        let mut entries: Vec<(Order<'a>, Source<'a>)> = Vec::with_capacity(candidates.next.len());
+        let mut lens = Vec::new();
         for (id, mut row) in candidates.firsts.iter().copied() {
             let (start, mut is_changed) = (entries.len(), false);
             entries.extend(self.entries(id).map(|(order, row)| (order, Source::Kept(row))));
@@ -140,13 +141,15 @@ impl ShortLists {
                     true => new.0 < other || (wins_ties && new.0 == other),
                     false => new.0.prefix < other.prefix,
                 };
-                let displaces = |other: Order<'_>| {
-                    let (time, latest) = (new.0.descending_time(), other.descending_time());
-                    self.present.is_some_and(|present| present.displaces(time, latest))
-                };
-                if entries.len() - start < self.end {
+                if let Some(present) = self.present
+                    && let Some((first, _)) = entries.get(start)
+                    && present.displaces(new.0.descending_time(), first.descending_time())
+                {
+                    // The last place is overwritten, so the row from the future leaves and no other.
+                    entries[start..].rotate_left(1);
+                } else if entries.len() - start < self.end {
                     entries.push(new);
-                } else if !is_before(entries[entries.len() - 1].0) && !displaces(entries[start].0) {
+                } else if !is_before(entries[entries.len() - 1].0) {
                     continue;
                 }
                 let list = &mut entries[start..];

@@ -115,7 +115,7 @@ proptest! {
 }
 
 #[test]
-fn latest_row_from_the_future_gives_way_only_in_a_deduplication() {
+fn latest_row_from_the_future_gives_way_in_a_deduplication() {
     let last_change = |ties: &str, rows: &str| {
         let settings =
             format!("kind: top_n, partition: [k], order_by: [t DESC], changes: full, ties: {ties}");
@@ -126,8 +126,26 @@ fn latest_row_from_the_future_gives_way_only_in_a_deduplication() {
         let rows = ["a 1 1800000000", "a 2 80", "a 3 100", "a 4 99"];
         assert!(last_change("last", &rows[..2].join(between)).contains("a 1 "), "it is behind the watermark");
         assert!(last_change("last", &rows.join(between)).contains("a 3 100"));
-        assert!(last_change("first", &rows.join(between)).contains("a 1 "));
+        assert!(last_change("first", &rows.join(between)).contains("a 3 100"));
     }
+}
+
+#[test]
+fn row_from_the_future_leaves_a_ranking_by_time_in_place_of_the_last_row() {
+    let ranked = |settings: &str, watermark: &str| {
+        let rows = "rows a 1 95 | a 2 1800000000 | a 3 100 | a 4 100";
+        let settings = format!("kind: top_n, partition: [k], {settings}");
+        let transcript = transcript(APPENDING, &settings, &format!("{watermark}{rows}\nend"));
+        let values = transcript.lines().filter_map(|line| line.strip_prefix("  main +I a ")?.get(..1));
+        let mut values = Vec::from_iter(values);
+        values.sort_unstable();
+        values.join(" ")
+    };
+    assert_eq!(ranked("order_by: [t DESC, v DESC], limit: 1", "wm 90\n"), "4");
+    assert_eq!(ranked("order_by: [t DESC, v], limit: 1", "wm 90\n"), "3");
+    assert_eq!(ranked("order_by: [t DESC], limit: 2", "wm 90\n"), "3 4");
+    assert_eq!(ranked("order_by: [t DESC], limit: 2", ""), "2 3", "an input that ends is only sorted");
+    assert_eq!(ranked("order_by: [v, t DESC], limit: 2", "wm 90\n"), "1 2");
 }
 
 #[test]
