@@ -17,7 +17,7 @@ use weir_s3::{S3Environment, S3Options};
 use crate::bucket::{BucketAccess, LIMITS};
 use crate::enumerate::FilePiece;
 use crate::objects::{FirstFailure, ObjectReader, Objects};
-use crate::private;
+use crate::{private, version};
 
 /// Bytes of a request for columns. Tests use few, so that small objects take many requests.
 const RANGE_BYTES: u64 = if cfg!(test) { 4096 } else { 1024 * 1024 };
@@ -59,6 +59,7 @@ impl InputStorage {
             storage: self.clone(),
             failure: FirstFailure::default(),
             modified_unix_us: Arc::default(),
+            version: None,
         }
     }
 
@@ -114,6 +115,8 @@ pub struct Input {
     failure: FirstFailure,
     /// Shared with its clones, of which one opens the file on another thread.
     modified_unix_us: Arc<OnceLock<i64>>,
+    /// Shared in the same way; `None` if nobody will ask for it.
+    version: Option<Arc<OnceLock<String>>>,
 }
 
 /// How a file is going to be read. It decides what is fetched of an object, and what is kept.
@@ -141,17 +144,37 @@ impl Input {
         self.modified_unix_us.get().copied()
     }
 
+    /// The same, which notes its version when it is opened if that `is_wanted`.
+    pub fn noting_version(self, is_wanted: bool) -> Self {
+        Input { version: is_wanted.then(Arc::default), ..self }
+    }
+
+    /// The noted version: the ETag of an object, or the time and a hash of a file on disk.
+    pub fn version(&self) -> Option<String> {
+        self.version.as_ref()?.get().cloned()
+    }
+
+    fn note_version(&self, version: impl FnOnce() -> Option<String>) {
+        if let Some(noted) = self.version.as_ref().filter(|noted| noted.get().is_none())
+            && let Some(version) = version()
+        {
+            noted.get_or_init(|| version);
+        }
+    }
+
     /// Opens it. What comes of reading it must go through [`Input::checked`].
     ///
     /// **Errors**: those of opening a file.
     pub fn open(&self, reading: Reading) -> io::Result<InputFile> {
-        let FilePiece { path, version, .. } = &self.piece;
+        let FilePiece { path, version: listed_version, .. } = &self.piece;
         if !is_bucket(path) {
             let file = private::open(path.as_ref())?;
             let metadata = file.metadata()?;
             // The rows of a pipe are newer than the pipe.
             if let Some(unix_us) = modified_unix_us(&metadata).ok().filter(|_| metadata.is_file()) {
                 self.modified_unix_us.get_or_init(|| unix_us);
+                // The reader reports a file that shrinks or cannot be read.
+                self.note_version(|| version::of_file(&file, &metadata).ok());
             }
             return Ok(InputFile::Disk(file));
         }
@@ -160,10 +183,11 @@ impl Input {
             Reading::ByColumns => (RANGE_BYTES, 32),
         };
         let opened = self.storage.objects(path).and_then(|objects| {
-            ObjectReader::open(objects, (path, version.as_deref()), ranges, self.failure.clone())
+            ObjectReader::open(objects, (path, listed_version.as_deref()), ranges, self.failure.clone())
         });
         let object = opened.map_err(|error| self.failure.keep(error))?;
         self.modified_unix_us.get_or_init(|| object.modified_unix_us());
+        self.note_version(|| object.version());
         Ok(InputFile::Object(object))
     }
 

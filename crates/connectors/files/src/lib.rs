@@ -73,6 +73,7 @@ mod success;
 mod table;
 pub mod text;
 mod unread;
+mod version;
 pub mod writer;
 
 pub use append_sink::AppendSink;

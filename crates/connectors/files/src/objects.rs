@@ -264,6 +264,11 @@ impl ObjectReader {
         self.opened.facts.modified_unix_us
     }
 
+    /// Its ETag.
+    pub fn version(&self) -> Option<String> {
+        self.opened.facts.version.clone()
+    }
+
     /// Another reader at this position. They share what was fetched.
     pub fn at(&self, position: u64) -> ObjectReader {
         ObjectReader { opened: Arc::clone(&self.opened), position }

@@ -75,6 +75,8 @@ pub struct FilePosition {
     pub bad_until: u64,
     /// Newest event time that was emitted, if event time limits the speed. **Units**: microseconds.
     pub newest_us: Option<i64>,
+    /// The version of a watched file that was read to its end.
+    pub version: Option<String>,
 }
 
 impl FilePosition {
@@ -141,6 +143,7 @@ impl FilePosition {
             // As text: not every 64-bit number survives as a JSON number.
             map.insert("newest_us".to_owned(), Value::Text(newest_us.to_string()));
         }
+        map.extend(self.version.clone().map(|version| ("version".to_owned(), Value::Text(version))));
         Value::Map(map)
     }
 
@@ -185,6 +188,7 @@ impl FilePosition {
             emitted_bad: emitted_bad.iter().map(of_number).collect::<Option<_>>()?,
             bad_until: number("bad_until").unwrap_or_default(),
             newest_us: text("newest_us").map(str::parse).transpose().ok()?,
+            version: text("version").map(str::to_owned),
         })
     }
 }
@@ -215,6 +219,7 @@ mod tests {
             emitted_bad: BTreeSet::from([12, 20]),
             bad_until: 11,
             newest_us: Some(i64::MIN),
+            version: Some("tag".to_owned()),
         };
         for position in [whole, FilePosition::default()] {
             let split = |position| Split { index: SplitIndex(0), description: Value::Null, position };

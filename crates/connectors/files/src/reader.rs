@@ -77,7 +77,7 @@ struct PendingRows {
 /// An event to emit, with the position of the reader after it.
 enum PendingEvent {
     Bad { index: SplitIndex, bad: Vec<BadRecord>, starts: Vec<u64>, resume_point: ResumePoint },
-    Finished { index: SplitIndex, size_bytes: u64 },
+    Finished { index: SplitIndex, size_bytes: u64, version: Option<String> },
     AtBound { index: SplitIndex, bound: u64 },
     Skipped { index: SplitIndex },
 }
@@ -194,7 +194,9 @@ impl FileReader {
             self.looking = Some(weir_blocking::spawn(move || metadata.values_of(&path, &storage)));
         }
         let position = self.given.get(&index).map(|given| given.position.clone()).unwrap_or_default();
-        let input = self.input.insert(self.settings.storage.input(&piece)).clone();
+        // Only the last split of a file is checked for changes.
+        let is_watched = self.settings.watch.is_some() && piece.end.is_none();
+        let input = self.input.insert(self.settings.storage.input(&piece).noting_version(is_watched)).clone();
         if self.settings.format == Format::Parquet {
             let (columns, rows_max) = (self.settings.schema.clone(), self.context.batch_rows.max(1));
             let split = ParquetSplit::open(input, columns, rows_max, position);
@@ -249,8 +251,9 @@ impl FileReader {
             self.ready.push_back(PendingEvent::AtBound { index, bound });
         } else if is_finished {
             self.current = None;
+            let version = self.input.as_ref().and_then(Input::version);
             // The pending rows are emitted first: `next` checks them before this queue.
-            self.ready.push_back(PendingEvent::Finished { index, size_bytes });
+            self.ready.push_back(PendingEvent::Finished { index, size_bytes, version });
         }
         Ok(())
     }
@@ -303,10 +306,11 @@ impl FileReader {
                 position.resume_at(resume_point);
                 SourceEvent::Bad(bad)
             }
-            PendingEvent::Finished { index, size_bytes } => {
+            PendingEvent::Finished { index, size_bytes, version } => {
                 // Also of a file without rows, so that a restore can tell that it has grown.
                 let given = self.given.entry(index).or_default();
                 (given.is_finished, given.position.resume_point.size_bytes) = (true, size_bytes);
+                given.position.version = version;
                 SourceEvent::SplitFinished(index)
             }
             PendingEvent::Skipped { index } => {

@@ -305,6 +305,35 @@ fn new_file_under_a_used_name_fails_the_job_until_it_is_renamed() {
 }
 
 #[test]
+fn watched_file_with_other_rows_of_the_same_size_fails_the_job_and_a_touched_one_does_not() {
+    let (old, new) = ("{\"n\":1}\n", "{\"n\":2}\n");
+    let directory = directory(&[("a.json", old.as_bytes())]);
+    let path = directory.path().join("a.json");
+    let write = |text: &str| {
+        std::fs::write(&path, text).expect("writes");
+        let file = std::fs::File::options().write(true).open(&path).expect("opens");
+        file.set_modified(std::time::UNIX_EPOCH).expect("sets the time");
+    };
+    let watching = settings(directory.path(), &more(&[JSON, ("watch", "1 s")]));
+    runtime().block_on(async {
+        let mut finished = splits(&watching, 1).await.expect("lists");
+        let mut reader = FileSource.reader(context(&watching, finished.clone(), 100)).await.expect("opens");
+        while !matches!(reader.next().await.expect("reads"), SourceEvent::SplitFinished(_)) {}
+        finished[0].position = reader.positions().expect("has one").remove(0).position;
+        let missed = || FileSource.configured(&watching).missed_input(finished.clone());
+        write(old);
+        assert!(missed().await.expect("looks").is_none());
+        write(new);
+        let error = missed().await.expect("looks").expect("it is another file");
+        assert!(error.message.contains("at 8 bytes, and was written again"), "{error}");
+
+        std::fs::rename(&path, directory.path().join("b.json")).expect("renames");
+        assert!(missed().await.expect("looks").is_none());
+        assert_eq!(numbers_of_new_file(&watching, &finished[0]).await, [2]);
+    });
+}
+
+#[test]
 fn change_event_that_stops_the_job_is_named_by_file_and_line() {
     let events = [r#"{"op":"c","after":{"n":1}}"#, "", r#"{"op":"t"}"#].join("\n");
     let directory = directory(&[("a.json", events.as_bytes())]);

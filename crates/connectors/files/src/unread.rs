@@ -10,41 +10,71 @@ use weir_s3::address::is_bucket;
 use crate::compression::Compression;
 use crate::confine::check_split;
 use crate::encoding::as_utf8;
-use crate::enumerate::{FilePiece, NOT_FOUND, discover, files, listed_objects};
+use crate::enumerate::{FilePiece, FileToRead, NOT_FOUND, discover, files, listed_objects};
 use crate::input::Reading;
 use crate::position::{FilePosition, file_changed};
 use crate::settings::{Format, SourceSettings};
+use crate::version::is_rewritten;
 
-/// A file whose size has changed since it was read to its end.
+/// A file that has changed since it was read to its end.
 struct ChangedFile {
     path: String,
     read_bytes: u64,
     size_bytes: u64,
 }
 
-/// The changed files of `finished` splits. `size_of` gives nothing for a file that is gone.
+/// What a look at a file shows.
+struct PresentFile {
+    size_bytes: u64,
+    /// The ETag of an object in a bucket.
+    version: Option<String>,
+}
+
+fn by_path(files: Vec<FileToRead>) -> BTreeMap<String, FileToRead> {
+    files.into_iter().map(|file| (file.path.clone(), file)).collect()
+}
+
+impl PresentFile {
+    fn of(file: &FileToRead) -> Self {
+        PresentFile { size_bytes: file.size_bytes, version: file.version.clone() }
+    }
+
+    /// Whether its bytes are others than those of the version that was read.
+    fn differs_from(&self, path: &str, read_version: &str) -> bool {
+        match is_bucket(path) {
+            true => self.version.as_ref().is_some_and(|version| version != read_version),
+            false => is_rewritten(path, read_version),
+        }
+    }
+}
+
+/// The changed files of `finished` splits. `look_at` gives nothing for a file that is gone.
 fn changed_files(
     settings: &SourceSettings,
     finished: &[Split],
-    size_of: impl Fn(&str) -> Option<u64>,
+    look_at: impl Fn(&str) -> Option<PresentFile>,
 ) -> Result<Vec<ChangedFile>> {
     let mut changed = Vec::new();
     for split in finished.iter().filter(|split| split.position.is_some()) {
         let piece = FilePiece::of_value(&split.description)?;
-        let read = FilePosition::of_split(split)?.resume_point;
+        let FilePosition { resume_point: read, version, .. } = FilePosition::of_split(split)?;
         let is_parquet = settings.format == Format::Parquet;
         // Parquet without rows notes no size, and neither may a later split without records.
         let has_size = read.size_bytes > 0 || !is_parquet && piece.start == 0;
         if !has_size || piece.end.is_some() {
             continue;
         }
-        let Some(size_bytes) = size_of(&piece.path) else { continue };
+        let Some(present) = look_at(&piece.path) else { continue };
+        let size_bytes = present.size_bytes;
         // Text may have grown while it was read. Only in a plain file does the offset tell by how much.
         let is_plain = !is_parquet
             && read.encoding.is_none()
             && settings.compression_of(piece.path.as_ref()) == Compression::None;
         let read_bytes = read.size_bytes.max(read.offset.filter(|_| is_plain).unwrap_or_default());
-        let is_other = size_bytes != read_bytes && size_bytes != read.size_bytes;
+        let is_other = match size_bytes == read.size_bytes {
+            true => version.is_some_and(|version| present.differs_from(&piece.path, &version)),
+            false => size_bytes != read_bytes,
+        };
         if is_other && (read.size_bytes > 0 || has_text(settings, &piece)) {
             changed.push(ChangedFile { path: piece.path, read_bytes, size_bytes });
         }
@@ -71,20 +101,27 @@ fn has_text(settings: &SourceSettings, piece: &FilePiece) -> bool {
 ///
 /// **Errors**: `file-read`.
 pub fn missed_input(settings: &SourceSettings, finished: &[Split]) -> Result<Option<OperatorError>> {
-    let objects = listed_objects(settings, |_| true)?;
-    let objects = BTreeMap::from_iter(objects.into_iter().map(|object| (object.path, object.size_bytes)));
-    let size_of = |path: &str| match is_bucket(path) {
-        true => objects.get(path).copied(),
-        false => std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file).map(|file| file.len()),
+    let objects = by_path(listed_objects(settings, |_| true)?);
+    let look_at = |path: &str| {
+        if is_bucket(path) {
+            return objects.get(path).map(PresentFile::of);
+        }
+        let metadata = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
+        Some(PresentFile { size_bytes: metadata.len(), version: None })
     };
-    let changed = changed_files(settings, finished, size_of)?;
+    let changed = changed_files(settings, finished, look_at)?;
     let watched = changed.into_iter().find(|file| check_split(&settings.paths, &file.path).is_ok());
     Ok(watched.map(|ChangedFile { path, read_bytes, size_bytes }| {
+        let found = if size_bytes == read_bytes {
+            "was written again".to_owned()
+        } else {
+            format!("has {size_bytes}")
+        };
         let how = format!(
-            "it was read to its end at {read_bytes} bytes, and has {size_bytes}. If it is a new file under a \
-             used name, give it a name that the job has not seen. If it has grown, move it away and put its \
-             unread rows into a file with such a name. Then start the job from its last checkpoint. Use each \
-             name once: write under a name that begins with a dot, and rename the file when it is complete"
+            "it was read to its end at {read_bytes} bytes, and {found}. If it is a new file under a used \
+             name, give it a name that the job has not seen. Otherwise move it away, and put its unread rows \
+             into a file with such a name. Then start the job from its last checkpoint. Use each name once: \
+             write under a name that begins with a dot, and rename the file when it is complete"
         );
         file_changed(&path, &how)
     }))
@@ -95,12 +132,12 @@ pub fn missed_input(settings: &SourceSettings, finished: &[Split]) -> Result<Opt
 /// **Errors**: `file-read`.
 pub fn warnings(settings: &SourceSettings, finished: &[Split], unfinished: &[Split]) -> Result<Vec<String>> {
     let mut new = Vec::new();
-    let sizes: BTreeMap<String, u64> = match files(settings) {
+    let present = match files(settings) {
         // Files that were read may be removed.
         Err(error) if error.code == NOT_FOUND => return Ok(Vec::new()),
-        listed => listed?.into_iter().map(|file| (file.path, file.size_bytes)).collect(),
+        listed => by_path(listed?),
     };
-    let changed = changed_files(settings, finished, |path| sizes.get(path).copied())?;
+    let changed = changed_files(settings, finished, |path| present.get(path).map(PresentFile::of))?;
     let changed = Vec::from_iter(changed.into_iter().map(|file| file.path));
     if settings.watch.is_none() {
         let known: Vec<_> =
