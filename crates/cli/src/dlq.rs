@@ -31,8 +31,8 @@ pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
     };
     if let DlqCommand::Replay(ReplayOptions { again: false, dry_run: false, .. }) = command {
         bail!(
-            "kept letters have no marks, so each replay writes their records again, and --rows also writes \
-             the rows that a restart has repeated: confirm with --again"
+            "kept letters have no marks, so each replay writes their records again, and --rows can also \
+             write rows that a restart has repeated: confirm with --again"
         );
     }
     let mut client = connection::connect(&place.coordinator).await?;
@@ -45,7 +45,7 @@ pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
     let kept = KeptLetters::fetch_with_runs(&mut client, &job_id, &other_ids, only_passed).await?;
     if kept.left_out > 0 {
         line(&format!(
-            "Left out: {} after the last checkpoint of a failed run, which the job reads again (--in-doubt).",
+            "Left out: {} whose records the job reads again, from an earlier checkpoint (--in-doubt).",
             number(kept.left_out)
         ));
     }

@@ -23,6 +23,7 @@ mod origin;
 mod place;
 mod reader;
 mod replay;
+mod restarts;
 mod topics;
 
 use self::choice::Choice;

@@ -23,7 +23,7 @@ use weir_connector_api::BadRecord;
 use weir_connector_api::dead_letter::Sender;
 use weir_connector_api::json_rows::JsonRows;
 use weir_core::error::report;
-use weir_core::{Batch, CheckpointId, Clock, JobId, Random};
+use weir_core::{AttemptNumber, Batch, CheckpointId, Clock, JobId, Random};
 use weir_graph::config::LetterOptions;
 use weir_graph::join::LATE_COLUMNS;
 use weir_operators::row_texts;
@@ -102,6 +102,7 @@ impl LetterKeepers {
 /// Keeps the letters of one class.
 pub struct LetterKeeper {
     job: JobId,
+    attempt: AttemptNumber,
     class: LetterClass,
     options: LetterOptions,
     store: Arc<dyn CheckpointStore>,
@@ -144,6 +145,7 @@ impl LetterKeeper {
     /// A keeper that writes to `store` on the `control` threads. `stores` draws its names.
     pub fn new(
         (job, mut options): (JobId, LetterOptions),
+        attempt: AttemptNumber,
         class: LetterClass,
         (store, stores): (Arc<dyn CheckpointStore>, CheckpointStores),
         clock: Arc<dyn Clock>,
@@ -153,15 +155,27 @@ impl LetterKeeper {
             options.age_max = NEEDED_AGE;
         }
         let (buffer, writing, expiry) = Default::default();
-        Arc::new(LetterKeeper { job, class, options, store, stores, clock, control, buffer, writing, expiry })
+        Arc::new(LetterKeeper {
+            job,
+            attempt,
+            class,
+            options,
+            store,
+            stores,
+            clock,
+            control,
+            buffer,
+            writing,
+            expiry,
+        })
     }
 
     /// Takes bad records, as far as the allowance goes, and returns whether it took all. It never waits for
-    /// the store. Each letter names the `next` checkpoint of its task: if neither that nor a later one
-    /// completes, the run that goes on reads the record again.
+    /// the store. Each letter names its attempt and the `next` checkpoint of its task: a later attempt or run
+    /// that starts from an earlier checkpoint reads the record again.
     pub fn keep(self: &Arc<Self>, sender: &Sender, next: CheckpointId, mut bad: Vec<BadRecord>) -> bool {
         let (now, wall_us) = (self.clock.monotonic(), self.clock.wall_unix_us());
-        let ending = format!(",\"next_checkpoint\":{}}}\n", next.0);
+        let ending = format!(",\"attempt\":{},\"next_checkpoint\":{}}}\n", self.attempt.0, next.0);
         let mut buffer = self.buffer.lock();
         for chunk in bad.chunks_mut(CHUNK_LETTERS) {
             if !self.has_allowance(&mut buffer) {
@@ -334,7 +348,8 @@ mod tests {
             None => Arc::new(MemoryCheckpoints::with_clock(Arc::clone(&clock))),
         };
         let options = LetterOptions { bytes_max: BYTES_MAX, ..LetterOptions::default() };
-        (LetterKeeper::new((JobId(1), options), class, (store, stores), clock, Handle::current()), fake)
+        let job = (JobId(1), options);
+        (LetterKeeper::new(job, AttemptNumber(2), class, (store, stores), clock, Handle::current()), fake)
     }
 
     fn keep(keeper: &Arc<LetterKeeper>, original: &str, count: usize) -> bool {
@@ -399,7 +414,7 @@ mod tests {
         let keepers = LetterKeepers::new(|class| {
             let stores = (Arc::clone(&first.store), first.stores.clone());
             let job = (first.job, first.options.clone());
-            LetterKeeper::new(job, class, stores, Arc::clone(&first.clock), Handle::current())
+            LetterKeeper::new(job, first.attempt, class, stores, Arc::clone(&first.clock), Handle::current())
         });
         keep(&keepers.expendable, "broken", 1);
         for text in ["older", "newer"] {
@@ -413,7 +428,12 @@ mod tests {
         }
         let all = stored(&first).await.concat();
         assert!(all.len() < BYTES_MAX as usize + 1000, "{}", all.len());
-        for part in ["broken", r#""code":"late-row""#, r#""original":"{\"text\":\"newer"#] {
+        for part in [
+            "broken",
+            r#""attempt":2,"next_checkpoint":1}"#,
+            r#""code":"late-row""#,
+            r#""original":"{\"text\":\"newer"#,
+        ] {
             assert!(all.contains(part), "{part}");
         }
     }

@@ -221,10 +221,11 @@ impl Checkpointing {
 
     /// The same, whose store also keeps dead letters if the job wants that.
     pub fn with_letters(self, options: &LetterOptions, control: tokio::runtime::Handle) -> Self {
-        let Inner { job, store, stores, clock, .. } = &*self.inner;
+        let Inner { job, token, store, stores, clock, .. } = &*self.inner;
         let keepers = LetterKeepers::new(|class| {
             let stores = (Arc::clone(store), stores.clone());
-            LetterKeeper::new((*job, options.clone()), class, stores, Arc::clone(clock), control.clone())
+            let job = (*job, options.clone());
+            LetterKeeper::new(job, token.attempt, class, stores, Arc::clone(clock), control.clone())
         });
         Checkpointing { letters: options.are_kept.then_some(keepers), ..self }
     }

@@ -11,6 +11,7 @@ use weir_proto::convert::job_from_proto;
 use weir_proto::v1;
 
 use super::place::{self, LetterPlace, Places};
+use super::restarts::Restarts;
 use crate::connection::{Client, refused};
 use crate::jobs;
 
@@ -35,13 +36,17 @@ pub struct KeptLetters {
     _copy: TempDir,
 }
 
-/// The last checkpoint of a run that has failed, or 0 if it has none. The job goes on from there. `None` for
-/// other runs, and if it is not known.
-fn last_checkpoint_of_failure(run: &v1::JobDetails) -> Option<u64> {
-    let has_failed = run.summary.as_ref()?.state() == v1::JobState::Failed && !run.has_unpublished_output;
-    let checkpoints = run.checkpoints.as_ref().filter(|_| has_failed)?;
-    let completed = checkpoints.latest.iter().filter(|of| of.status() == v1::CheckpointStatus::Completed);
-    completed.map(|of| of.checkpoint_id).max().or((checkpoints.completed_count == 0).then_some(0))
+/// All runs that have the name of this one.
+async fn namesakes_of(client: &mut Client, job_id: &str) -> anyhow::Result<Vec<v1::JobDetails>> {
+    let all = jobs::list(client).await?;
+    let name = all.iter().find(|run| run.job_id == job_id).map(|run| &run.name);
+    let mut namesakes = Vec::new();
+    for run in &all {
+        if Some(&run.name) == name {
+            namesakes.push(jobs::details(client, &run.job_id).await?);
+        }
+    }
+    Ok(namesakes)
 }
 
 impl KeptLetters {
@@ -53,7 +58,7 @@ impl KeptLetters {
     }
 
     /// The same, together with those of the job's other runs. With `only_passed`, it leaves out the letters
-    /// that a failed run wrote after its last checkpoint.
+    /// of records that the job reads again.
     ///
     /// **Errors**: as for [`KeptLetters::fetch`].
     pub async fn fetch_with_runs(
@@ -70,8 +75,9 @@ impl KeptLetters {
         let mut file = BufWriter::new(file);
         let (mut bad_count, mut late_count, mut left_out) = (0, 0, 0);
         let (mut runs, mut directory, mut count) = (BTreeMap::new(), String::new(), 0);
+        let namesakes = if only_passed { namesakes_of(client, job_id).await? } else { Vec::new() };
         for id in other_ids.iter().map(String::as_str).chain([job_id]) {
-            let last = last_checkpoint_of_failure(&jobs::details(client, id).await?);
+            let restarts = Restarts::of(id, &jobs::details(client, id).await?, &namesakes);
             let request = v1::GetJobRequest { job_id: id.to_owned() };
             let mut pages = jobs::answer(client.read_dead_letters(request).await)?;
             directory.clear();
@@ -82,8 +88,7 @@ impl KeptLetters {
                 for line in page.lines.split_inclusive(|byte| *byte == b'\n') {
                     // The reader of the copy reports a line that is no letter.
                     let letter: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
-                    let next = letter["next_checkpoint"].as_u64();
-                    let is_read_again = next.zip(last).is_some_and(|(next, last)| next > last);
+                    let is_read_again = restarts.read_again(&letter);
                     // Counters go from run to run in checkpoints.
                     let counted = if letter["code"] == LATE_ROW { &mut late_count } else { &mut bad_count };
                     *counted += u64::from(id == job_id || !is_read_again);
