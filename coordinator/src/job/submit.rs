@@ -28,7 +28,7 @@ use weir_checkpoint::{CheckpointError, CheckpointStore, Manifest, layout, read_m
 use weir_connector_api::{Split, job_files};
 use weir_core::error::report;
 use weir_core::{OperatorUid, Problem};
-use weir_graph::config::ALLOW_DUPLICATES;
+use weir_graph::config::{ALLOW_DUPLICATES, FROM_NOW_ON};
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_graph::state_change::StateBounds;
 use weir_graph::{JobOptions, JobPlan, SubmittedJob};
@@ -41,7 +41,7 @@ pub(crate) use self::repeats::{note_origin, repeated_output, taken_sessions};
 pub(crate) use self::residency::plan_to_run;
 pub(crate) use self::rewind::{Occasion, Rewound};
 pub(crate) use self::single_reader::detached_snapshots;
-use self::state::judge;
+use self::state::{judge, refuse_outdated_steps};
 pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
 pub(crate) use self::stored_steps::{keep_stored_steps, take_keep_steps};
 pub(crate) use self::unfollowed::only_followed;
@@ -163,6 +163,7 @@ pub(crate) async fn examine(
     let mut graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
     let keeps_steps = take_keep_steps(&mut graph);
     let allows_duplicates = stored_steps::take_switch(&mut graph, ALLOW_DUPLICATES);
+    let holds_from_now_on = stored_steps::take_switch(&mut graph, FROM_NOW_ON);
     let graph = value_forms::submitted(graph, context.registry.connectors());
     let graph = with_functions(with_defaults(graph, context), context).await?;
     let graph = declarations::with_declarations(graph, context).await?;
@@ -213,6 +214,9 @@ pub(crate) async fn examine(
         }
         judgement = judge(&job, point, context).await;
         judgement.risks.extend(risks);
+        if is_from_path && !holds_from_now_on {
+            refuse_outdated_steps(&job.plan, &mut judgement);
+        }
         if is_from_path && !allows_duplicates {
             judgement.problems.extend(repeats::published_later(&job, &point.manifest, context));
         }

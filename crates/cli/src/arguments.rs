@@ -232,6 +232,7 @@ pub struct RunOptions {
 #[derive(Args, Clone, Debug, Default)]
 #[command(arg(crate::rewind::flag().requires("from_savepoint")))]
 #[command(arg(crate::rewind::duplicates_flag().requires("from_savepoint")))]
+#[command(arg(crate::rewind::from_now_on_flag().requires("from_savepoint")))]
 pub struct RestoreOptions {
     /// Start from this savepoint or checkpoint: its directory, as a path or URL.
     #[arg(short = 's', long = "fromSavepoint", value_name = "PATH")]

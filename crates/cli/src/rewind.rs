@@ -1,13 +1,14 @@
-//! The flags of a restore that goes back: `--rewind-watermark` and `--allow-duplicates`. Each sets
-//! a configuration key of the job.
+//! The flags that consent to a restore: `--rewind-watermark`, `--allow-duplicates` and `--from-now-on`. Each
+//! sets a configuration key of the job.
 
 use clap::{Arg, ArgAction, ArgMatches};
-use weir_graph::config::{ALLOW_DUPLICATES, REWIND_WATERMARK};
+use weir_graph::config::{ALLOW_DUPLICATES, FROM_NOW_ON, REWIND_WATERMARK};
 
 use crate::arguments::{Command, LocalCommand};
 
 const NAME: &str = "rewind-watermark";
 const DUPLICATES: &str = "allow-duplicates";
+const CHANGED_QUERY: &str = "from-now-on";
 
 pub(crate) fn flag() -> Arg {
     Arg::new(NAME).long(NAME).action(ArgAction::SetTrue).help(
@@ -23,6 +24,13 @@ pub(crate) fn duplicates_flag() -> Arg {
         .help("Start although the sinks have published rows after the savepoint, and will get them again")
 }
 
+pub(crate) fn from_now_on_flag() -> Arg {
+    Arg::new(CHANGED_QUERY)
+        .long(CHANGED_QUERY)
+        .action(ArgAction::SetTrue)
+        .help("Keep the state although the query has changed. The change holds only for later rows")
+}
+
 /// Adds the keys to the definitions of a command that has the flags.
 pub(crate) fn define(command: &mut Command, matches: &ArgMatches) {
     let definitions = match command {
@@ -34,7 +42,9 @@ pub(crate) fn define(command: &mut Command, matches: &ArgMatches) {
         },
         _ => return,
     };
-    for (flag, key) in [(NAME, REWIND_WATERMARK), (DUPLICATES, ALLOW_DUPLICATES)] {
+    for (flag, key) in
+        [(NAME, REWIND_WATERMARK), (DUPLICATES, ALLOW_DUPLICATES), (CHANGED_QUERY, FROM_NOW_ON)]
+    {
         if has_flag(matches, flag) {
             definitions.push((key.to_owned(), "true".to_owned()));
         }

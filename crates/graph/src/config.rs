@@ -14,6 +14,7 @@ pub mod autoscaler;
 mod budget;
 mod checkpointing;
 mod duplicates;
+mod from_now_on;
 mod keep_steps;
 mod letters;
 mod restart;
@@ -27,6 +28,7 @@ pub use budget::{
 };
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
 pub use duplicates::ALLOW_DUPLICATES;
+pub use from_now_on::FROM_NOW_ON;
 pub use keep_steps::KEEP_STEPS;
 pub use letters::{KEPT_BYTES_MAX, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
@@ -56,6 +58,7 @@ const KEY_COUNT: usize = GENERAL.len()
     + rewind::KEYS.len()
     + keep_steps::KEYS.len()
     + duplicates::KEYS.len()
+    + from_now_on::KEYS.len()
     + restart::KEYS.len()
     + budget::KEYS.len()
     + letters::KEYS.len()
@@ -72,6 +75,7 @@ const fn concat_keys() -> [Key; KEY_COUNT] {
         rewind::KEYS,
         keep_steps::KEYS,
         duplicates::KEYS,
+        from_now_on::KEYS,
         restart::KEYS,
         budget::KEYS,
         letters::KEYS,
@@ -252,6 +256,7 @@ impl JobOptions {
         rewind::check(&settings);
         keep_steps::check(&settings);
         duplicates::check(&settings);
+        from_now_on::check(&settings);
         let (unknown, wrong): (Vec<_>, Vec<_>) =
             settings.finish().into_iter().partition(Problem::is_unknown_field);
         problems.extend(wrong);

@@ -6,7 +6,7 @@ use weir_connector_spec::{Connector, Connectors, Setting};
 use weir_core::{FeatureLevel, Value};
 
 use crate::SubmittedJob;
-use crate::config::{ALLOW_DUPLICATES, KEEP_STEPS};
+use crate::config::{ALLOW_DUPLICATES, FROM_NOW_ON, KEEP_STEPS};
 use crate::pattern::words;
 
 /// Something in a job that no [`Setting`] declares as new.
@@ -44,6 +44,7 @@ pub const NEW_FEATURES: &FeatureLevels = &[
     // The leader removes these keys before it stores the job, so no other process has to know them.
     (Feature::ConfigKey(KEEP_STEPS), FeatureLevel::V0_3),
     (Feature::ConfigKey(ALLOW_DUPLICATES), FeatureLevel::V0_3),
+    (Feature::ConfigKey(FROM_NOW_ON), FeatureLevel::V0_3),
     (Feature::Call("sql_exact_decimal"), FeatureLevel::V0_4),
     (Feature::Setting { kind: "file_source", name: "refuses_other_columns" }, FeatureLevel::V0_4),
     (Feature::Choice { kind: "mysql_cdc_source", name: "start", value: "timestamp" }, FeatureLevel::V0_4),

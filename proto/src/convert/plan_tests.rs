@@ -111,6 +111,7 @@ fn every_configuration_key_is_spelled() {
             && name != weir_graph::config::REWIND_WATERMARK
             && name != weir_graph::config::KEEP_STEPS
             && name != weir_graph::config::ALLOW_DUPLICATES
+            && name != weir_graph::config::FROM_NOW_ON
             && !of_coordinator.contains(&name)
     };
     let names = weir_graph::config::KEYS.iter().map(|key| key.name);

@@ -152,7 +152,10 @@ fn changed_script_is_refused_at_its_line_with_advice_that_works() {
         command(&[&["sql", "--check", "-s", savepoint, "-e", script], more].concat())
     };
 
-    let verdicts = words_of(&succeed(check(&SCRIPT.replace("v > 0", "v > 5"), &[])));
+    let filtered = SCRIPT.replace("v > 0", "v > 5");
+    let refusal = fail(cluster.client(&["sql", "-d", "-s", savepoint, "-e", &filtered]));
+    assert!(refusal.contains("it gets other rows") && refusal.contains("pass --from-now-on"), "{refusal}");
+    let verdicts = words_of(&succeed(check(&filtered, &["--from-now-on"])));
     assert!(
         verdicts.contains("totals-group_aggregate group_aggregate restored it gets other rows"),
         "{verdicts}"

@@ -65,7 +65,9 @@ fn check_changed(query: &str, job: &str, then: &str, parallelism: &str) {
             break path;
         }
     };
-    let id = cluster.submit(&[then, "-p", parallelism, "-s", &path, "--allow-duplicates"], &definitions);
+    let mut arguments = vec![then, "-p", parallelism, "-s", &path, "--allow-duplicates"];
+    arguments.extend((then != job).then_some("--from-now-on"));
+    let id = cluster.submit(&arguments, &definitions);
     let info = cluster.wait_for(&id, "State      FINISHED");
     let operators = info.lines().filter(|line| line.contains(" window "));
     let tasks: Vec<Option<&str>> = operators.map(|line| line.split_whitespace().nth(3)).collect();

@@ -51,6 +51,31 @@ pub(crate) struct Judgement {
     pub(crate) is_rewound: bool,
 }
 
+impl Judgement {
+    /// The refusals of state that fits, but is that of another query, for all operators but the exempt ones.
+    pub(crate) fn outdated_problems(&self, is_exempt: impl Fn(&str) -> bool) -> Vec<Problem> {
+        let refusal = |cause: &Problem| Problem {
+            reason: format!("{}; undo the change, or pass --from-now-on [state-incompatible]", cause.reason),
+            ..cause.clone()
+        };
+        self.outdated.iter().filter(|cause| !is_exempt(&cause.operator)).map(refusal).collect()
+    }
+
+    /// Whether state is given up. Whoever asks for that has chosen to go on without the earlier rows.
+    pub(crate) fn discards_state(&self) -> bool {
+        self.verdicts.iter().any(|verdict| verdict.fate() == StateFate::Discarded)
+    }
+}
+
+/// Refuses a start from a savepoint whose steps have the state of another query, unless other problems come
+/// first. The rows that sinks have written are not judged, because only a named job can write them again.
+pub(super) fn refuse_outdated_steps(plan: &JobPlan, judgement: &mut Judgement) {
+    if judgement.problems.is_empty() && !judgement.discards_state() {
+        let is_sink = |uid: &str| plan.operators_in(PlannedRole::Sink).any(|sink| sink.uid.as_str() == uid);
+        judgement.problems = judgement.outdated_problems(is_sink);
+    }
+}
+
 pub(super) async fn judge(
     job: &PreparedJob,
     point: &RestorePoint,

@@ -88,13 +88,8 @@ async fn refuse_outdated(
         find(&succession.job.graph, uid).is_some_and(|step| context.registry.sink(&step.kind).is_some())
             && keyed.iter().all(|sink| sink.uid != uid)
     };
-    let outdated = judgement.outdated.iter().filter(|cause| !appends(&cause.operator));
-    let problems = Vec::from_iter(outdated.map(|cause| Problem {
-        reason: format!("{}; undo the change, or pass --from-now-on [state-incompatible]", cause.reason),
-        ..cause.clone()
-    }));
-    let discards = !revision.discard.is_empty()
-        && judgement.verdicts.iter().any(|verdict| verdict.fate() == StateFate::Discarded);
+    let problems = judgement.outdated_problems(appends);
+    let discards = !revision.discard.is_empty() && judgement.discards_state();
     if problems.is_empty() || discards {
         return Ok(succession);
     }

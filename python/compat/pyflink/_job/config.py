@@ -28,7 +28,7 @@ _OLDER_NAMES = {
 _OF_WEIR = re.compile(
     r"parallelism\.default|pipeline\.(max-parallelism|auto-watermark-interval)|slot\.request\.timeout"
     r"|execution\.(buffer-timeout\.interval|batch\.target-.*|exchange\..*|rescale\..*)"
-    r"|execution\.state-recovery\.(rewind-watermark|keep-steps|allow-duplicates)"
+    r"|execution\.state-recovery\.(rewind-watermark|keep-steps|allow-duplicates|from-now-on)"
     r"|jobmanager\.execution\.failover-strategy"
     r"|execution\.checkpointing\.(interval|timeout|min-pause|tolerable-failed-checkpoints|dir|savepoint-dir"
     r"|num-retained|externalized-checkpoint-retention|aligned-checkpoint-timeout|local-backup\.enabled|cpu-share"
