@@ -56,7 +56,7 @@ use super::plans::Plans;
 use super::publishing::Publishing;
 use super::quiet_sources::QuietSubtasks;
 use super::record::JobRecord;
-use super::regression::RegressionWatch;
+use super::regression::{RegressionWatch, ReportWatch};
 use super::rejections::RejectionWatch;
 use super::restore::Restore;
 use super::retention::Retention;
@@ -236,6 +236,7 @@ pub(crate) struct Master {
     budget: Option<BudgetWatch>,
     rejections: RejectionWatch,
     regression: RegressionWatch,
+    report_watch: ReportWatch,
     way_back: WayBack,
     pace: Pace,
     scaling: Scaling,
@@ -308,6 +309,7 @@ impl Master {
             poison: PoisonRecords::default(),
             budget: options.budget.map(BudgetWatch::new),
             rejections: RejectionWatch::default(),
+            report_watch: ReportWatch::default(),
             regression: RegressionWatch::default(),
             pace: Pace::default(),
             scaling: Scaling::new(id, context.cluster.clone()),
@@ -577,6 +579,7 @@ impl Master {
             self.rejections = RejectionWatch::new(&self.job.plan, &self.context.registry);
         }
         if stage == Stage::Running {
+            self.report_watch = ReportWatch::new(self.restore.manifest(), self.now());
             self.orders.job_runs(self.now());
             self.ask_target_checkpoint();
             self.stop_again();

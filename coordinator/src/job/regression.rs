@@ -3,16 +3,16 @@
 //! It reads the counters of a manifest before that is committed, so the next run reads those records again.
 //! A few records prove nothing, and are committed as dead letters. Only on probation, where a commit would
 //! keep them from the revision before, are their checkpoints held back until more records decide, or until
-//! the wait does harm.
+//! the wait does harm. A stream without checkpoints is judged by the counters that its tasks report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use prost::Message;
 use weir_checkpoint::{CheckpointKind, Manifest, OperatorState};
-use weir_core::{CheckpointId, OperatorUid};
+use weir_core::{CheckpointId, OperatorUid, Value};
 use weir_graph::plan::PlannedRole;
-use weir_graph::{JobPlan, OutputTag, Target};
+use weir_graph::{JobPlan, OutputTag, PlannedOperator, Target};
 use weir_proto::v1;
 
 use super::counters::{BAD_RECORDS, RECORDS_IN, total};
@@ -26,6 +26,8 @@ const ALL_BAD_MIN: u64 = 3;
 const AWAITED_HOLD_MAX: Duration = Duration::from_secs(15);
 /// How long it lasts otherwise. Sources keep their input meanwhile, and a restart reads it again.
 const HOLD_MAX: Duration = Duration::from_secs(300);
+/// How often a stream without checkpoints is judged.
+const REPORTS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What becomes of a checkpoint.
 #[derive(Debug)]
@@ -89,7 +91,10 @@ impl RegressionWatch {
         }
         let mut certain = shares.since(&self.shares_when_well).0;
         certain.retain(|_, share| share.bad >= BAD_MIN && share.is_mostly_bad());
-        if let Some(certain) = certain.iter().find(|(step, _)| is_to_blame || watched.contains(step)) {
+        let is_failing = |(step, share): &(&OperatorUid, &Share)| {
+            is_to_blame || watched.contains(step) && share.stops_stream(step, plan)
+        };
+        if let Some(certain) = certain.iter().find(is_failing) {
             return Verdict::Fail(failure(certain));
         }
         // A savepoint commits nothing.
@@ -118,6 +123,75 @@ impl RegressionWatch {
         let failed = suspects.iter().find(|(_, share)| share.bad >= ALL_BAD_MIN && share.is_all_bad());
         failed.map_or(Verdict::Commit, |failed| Verdict::Fail(failure(failed)))
     }
+}
+
+/// Judges one attempt of a stream without checkpoints.
+#[derive(Default)]
+pub(super) struct ReportWatch {
+    /// The counts of each step when most of its records were last good.
+    shares_when_well: BadShares,
+    /// The steps that the last judgement found failing. A report can come between the bad records of a batch
+    /// and its rows, so only the next judgement confirms that.
+    suspects: BTreeSet<OperatorUid>,
+    due_at: Duration,
+}
+
+impl ReportWatch {
+    /// For an attempt that begins with the counters of `restored`.
+    pub(super) fn new(restored: Option<&Manifest>, now: Duration) -> Self {
+        ReportWatch {
+            shares_when_well: restored.map(BadShares::of).unwrap_or_default(),
+            suspects: BTreeSet::new(),
+            due_at: now + REPORTS_INTERVAL,
+        }
+    }
+
+    /// The first of the `watched` steps that rejects most records. `reported` has the counters of all
+    /// subtasks of all steps.
+    pub(super) fn judge<'a>(
+        &mut self,
+        reported: impl Iterator<Item = &'a v1::OperatorMetrics>,
+        plan: &JobPlan,
+        watched: &[OperatorUid],
+        now: Duration,
+    ) -> Option<Rejection> {
+        if now < self.due_at {
+            return None;
+        }
+        self.due_at = now + REPORTS_INTERVAL;
+        let shares = BadShares::of_reports(reported);
+        let suspects = std::mem::take(&mut self.suspects);
+        for (step, share) in shares.since(&self.shares_when_well).0 {
+            if !share.is_mostly_bad() {
+                self.shares_when_well.0.insert(step.clone(), shares.0[&step]);
+            } else if watched.contains(&step) && share.stops_stream(&step, plan) {
+                if suspects.contains(&step) {
+                    let sentence = format!(
+                        "'{step}' rejected {} of its last {} records, and the job takes no checkpoints. The \
+                         log of its worker shows why. Correct the job, and run it again. {TO_GO_ON}",
+                        share.bad,
+                        share.all()
+                    );
+                    return Some(Rejection { operator: step, sentence });
+                }
+                self.suspects.insert(step);
+            }
+        }
+        None
+    }
+}
+
+/// How many rows of a step may still wait for their time. A source with `rate` or `pace` reports the bad
+/// records of a batch at once.
+fn unreported_rows_max(step: &OperatorUid, plan: &JobPlan) -> u64 {
+    let is_paced = |source: &PlannedOperator| {
+        let mut paces = ["rate", "pace"].into_iter().filter_map(|name| source.settings.get(name));
+        source.role == PlannedRole::Source
+            && paces.any(|pace| *pace != Value::Integer(0) && *pace != "0".into())
+    };
+    let mut vertices = plan.vertices.iter();
+    let paced = vertices.find(|vertex| vertex.operators.iter().any(|of| of.uid == *step && is_paced(of)));
+    paced.map_or(0, |vertex| u64::from(vertex.parallelism) * plan.options.batch_rows as u64)
 }
 
 fn failure((operator, share): (&OperatorUid, &Share)) -> Rejection {
@@ -149,6 +223,11 @@ impl Share {
         self.bad > self.all() / 2
     }
 
+    /// Whether most records of a step are certainly bad.
+    fn stops_stream(self, step: &OperatorUid, plan: &JobPlan) -> bool {
+        self.bad >= BAD_MIN && self.bad > self.all().saturating_add(unreported_rows_max(step, plan)) / 2
+    }
+
     fn is_all_bad(self) -> bool {
         self.bad > 0 && self.bad >= self.all()
     }
@@ -167,6 +246,17 @@ impl BadShares {
             Share { bad: sum(BAD_RECORDS), received: sum(RECORDS_IN), emitted: sum("records-out") }
         };
         BadShares(manifest.operators.iter().map(|operator| (operator.uid.clone(), share(operator))).collect())
+    }
+
+    fn of_reports<'a>(subtasks: impl Iterator<Item = &'a v1::OperatorMetrics>) -> Self {
+        let mut shares = BadShares::default();
+        for subtask in subtasks {
+            let share = shares.0.entry(subtask.operator.as_str().into()).or_default();
+            share.bad = share.bad.saturating_add(subtask.bad_records);
+            share.received = share.received.saturating_add(subtask.records_in);
+            share.emitted = share.emitted.saturating_add(subtask.records_out);
+        }
+        shares
     }
 
     fn since(&self, earlier: &BadShares) -> BadShares {

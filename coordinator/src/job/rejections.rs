@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use weir_checkpoint::Manifest;
 use weir_connector_api::Registry;
-use weir_core::{OperatorUid, Value, VertexId};
+use weir_core::{OperatorUid, VertexId};
 use weir_graph::bad_records::needs_every_record;
 use weir_graph::geofence::FENCES_CHECK;
 use weir_graph::plan::PlannedRole;
 use weir_graph::rules::{RULES, RULES_CHECK, rule_sources};
-use weir_graph::{JobPlan, OutputTag, PlannedOperator, Target};
+use weir_graph::{JobPlan, OutputTag, Target};
 use weir_proto::v1::OperatorMetrics;
 
 use super::counters::{self, BAD_RECORDS};
@@ -103,9 +103,7 @@ impl RejectionWatch {
                 if operator.kind != RULES {
                     watch.strict.push(operator.uid.clone());
                 }
-                if !is_paced(operator) {
-                    watch.of_stream.push(operator.uid.clone());
-                }
+                watch.of_stream.push(operator.uid.clone());
                 let is_connector = operator.role != PlannedRole::Operator || operator.kind == WATERMARK;
                 if is_connector && !own.is_unbounded {
                     watch.watched.push(WatchedOperator { vertex: vertex.id, index, role: operator.role });
@@ -142,13 +140,6 @@ impl RejectionWatch {
     pub(super) fn judge(&self, record: &JobRecord) -> Option<Rejection> {
         self.watched.iter().find_map(|watched| watched.judge(record))
     }
-}
-
-/// Such a source reports the bad records of a chunk long before its rows, so their share means nothing.
-fn is_paced(operator: &PlannedOperator) -> bool {
-    let mut paces = ["rate", "pace"].into_iter().filter_map(|name| operator.settings.get(name));
-    operator.role == PlannedRole::Source
-        && paces.any(|pace| *pace != Value::Integer(0) && *pace != "0".into())
 }
 
 impl WatchedOperator {

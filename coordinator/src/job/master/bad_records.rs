@@ -164,6 +164,22 @@ impl Master {
         self.fail_for(judged)
     }
 
+    /// Fails a stream without checkpoints if a step rejects most of its records.
+    pub(super) fn fail_if_mostly_rejected(&mut self) {
+        let has_checkpoints = self.job.plan.options.checkpoints.interval.is_some();
+        if has_checkpoints || self.lifecycle.stage() != Stage::Running || self.job.is_interim() {
+            return;
+        }
+        let now = self.now();
+        let judged = {
+            let (plan, record) = (&self.job.plan, self.record.lock());
+            let tasks = plan.vertices.iter().flat_map(|vertex| record.tasks_of(vertex.id));
+            let reported = tasks.flat_map(|(_, _, metrics)| &metrics.operators);
+            self.report_watch.judge(reported, plan, &self.rejections.of_stream, now)
+        };
+        self.fail_for(judged);
+    }
+
     /// Ends a checkpoint that would drop most records of a step. Returns whether it did.
     pub(super) fn withhold_if_regressed(&mut self, manifest: &Manifest) -> bool {
         let is_on_probation = self.budget.is_none() && self.record.lock().is_on_probation;

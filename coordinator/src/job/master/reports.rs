@@ -196,6 +196,7 @@ impl Master {
         self.suspect_slow_workers();
         self.judge_budget(None);
         self.fail_if_all_rejected();
+        self.fail_if_mostly_rejected();
     }
 
     /// Tells each watermark of a task that has `advance_when_idle` since when all its subtasks are quiet.

@@ -183,3 +183,34 @@ fn bad_records_of_a_quiet_stream_add_up_until_good_ones_outnumber_them() {
         ["commit", "commit", "commit", "fail"]
     );
 }
+
+/// When a stream without checkpoints fails, if its source `in` has these bad and good records every 5 s.
+fn second_of_failure(rate: i64, records: &[(u64, u64)]) -> Option<u64> {
+    let mut plan = chain(&[]);
+    plan.vertices[0].parallelism = 1;
+    plan.vertices[0].operators[0].settings.insert("rate".to_owned(), Value::Integer(rate));
+    plan.options.batch_rows = 100;
+    let mut watch = ReportWatch::new(None, Duration::ZERO);
+    let mut counters = v1::OperatorMetrics { operator: "in".to_owned(), ..v1::OperatorMetrics::default() };
+    (1u64..).zip(records).find_map(|(round, (bad, good))| {
+        counters.bad_records += bad;
+        counters.records_out += good;
+        let now = Duration::from_secs(5 * round);
+        watch.judge(std::iter::once(&counters), &plan, &["in".into()], now).map(|_| now.as_secs())
+    })
+}
+
+#[test]
+fn stream_without_checkpoints_fails_when_most_records_stay_bad() {
+    assert_eq!(second_of_failure(0, &[(0, 5000), (20, 5), (0, 0)]), Some(15));
+    assert_eq!(second_of_failure(0, &[(1, 0); 12]), Some(55));
+    assert_eq!(second_of_failure(0, &[(100, 1000); 12]), None);
+    // The first report has come between the bad records of a batch and its rows.
+    assert_eq!(second_of_failure(0, &[(20, 0), (0, 80), (0, 0)]), None);
+}
+
+#[test]
+fn paced_source_fails_only_if_its_waiting_rows_cannot_outnumber_its_bad_records() {
+    assert_eq!(second_of_failure(1, &[(40, 5), (0, 5), (0, 5)]), None);
+    assert_eq!(second_of_failure(1, &[(200, 5), (0, 5)]), Some(10));
+}
