@@ -159,26 +159,35 @@ impl ReportWatch {
             return None;
         }
         self.due_at = now + REPORTS_INTERVAL;
-        let shares = BadShares::of_reports(reported);
+        let reported = Vec::from_iter(reported);
+        let shares = BadShares::of_reports(&reported);
         let suspects = std::mem::take(&mut self.suspects);
         for (step, share) in shares.since(&self.shares_when_well).0 {
             if !share.is_mostly_bad() {
                 self.shares_when_well.0.insert(step.clone(), shares.0[&step]);
             } else if watched.contains(&step) && share.stops_stream(&step, plan) {
                 if suspects.contains(&step) {
-                    let sentence = format!(
-                        "'{step}' rejected {} of its last {} records, and the job takes no checkpoints. The \
-                         log of its worker shows why. Correct the job, and run it again. {TO_GO_ON}",
-                        share.bad,
-                        share.all()
-                    );
-                    return Some(Rejection { operator: step, sentence });
+                    return Some(reported_failure(step, share, &reported));
                 }
                 self.suspects.insert(step);
             }
         }
         None
     }
+}
+
+/// It gives a reason, since without checkpoints no letters are kept.
+fn reported_failure(operator: OperatorUid, share: Share, reported: &[&v1::OperatorMetrics]) -> Rejection {
+    let subtasks = reported.iter().filter(|subtask| subtask.operator == operator.as_str());
+    let reason = subtasks.flat_map(|subtask| &subtask.bad_reasons).max_by_key(|reason| reason.count);
+    let reason = reason.map(|reason| format!(", one because {} [{}]", reason.first_message, reason.code));
+    let sentence = format!(
+        "'{operator}' rejected {} of its last {} records{}. Correct the job, and run it again. {TO_GO_ON}",
+        share.bad,
+        share.all(),
+        reason.unwrap_or_default()
+    );
+    Rejection { operator, sentence }
 }
 
 /// How many rows of a step may still wait for their time. A source with `rate` or `pace` reports the bad
@@ -248,7 +257,7 @@ impl BadShares {
         BadShares(manifest.operators.iter().map(|operator| (operator.uid.clone(), share(operator))).collect())
     }
 
-    fn of_reports<'a>(subtasks: impl Iterator<Item = &'a v1::OperatorMetrics>) -> Self {
+    fn of_reports(subtasks: &[&v1::OperatorMetrics]) -> Self {
         let mut shares = BadShares::default();
         for subtask in subtasks {
             let share = shares.0.entry(subtask.operator.as_str().into()).or_default();
