@@ -129,7 +129,8 @@ where
 /// Checks a whole number that a `TIMESTAMP` takes for milliseconds since 1970.
 ///
 /// **Errors**: the reason, when it needs a unit because it has 9 to 11 digits. As seconds, those are the
-/// years 1973 to 5138, and those before 1967. Longer ones are out of the question as seconds.
+/// years 1973 to 5138, and those before 1967. Longer ones are out of the question as seconds. Or
+/// when it spells a date.
 #[inline]
 pub(crate) fn check_millis(number: i64) -> Result<i64, &'static str> {
     if (100_000_000..100_000_000_000).contains(&number.unsigned_abs()) {
@@ -137,7 +138,25 @@ pub(crate) fn check_millis(number: i64) -> Result<i64, &'static str> {
                     TO_TIMESTAMP_LTZ(n, 0) and milliseconds with TO_TIMESTAMP_LTZ(n, 3); in a job file, with \
                     to_timestamp_seconds(n) and to_timestamp_millis(n)");
     }
+    if spells_date(number) {
+        return Err("the number may spell a date: declare a STRING, and convert it with \
+                    TO_TIMESTAMP(s, 'yyyyMMdd') or 'yyyyMMddHHmmss'; in a job file, with \
+                    to_timestamp(s, '%Y%m%d'). For milliseconds, declare a BIGINT, and \
+                    convert it with TO_TIMESTAMP_LTZ(n, 3) or to_timestamp_millis(n)");
+    }
     Ok(number)
+}
+
+/// Whether a number reads as `yyyyMMdd` or `yyyyMMddHHmmss` of the years 1900 to 2099. As milliseconds, those
+/// are the morning of 1 January 1970, and the years around 2600.
+#[inline]
+fn spells_date(number: i64) -> bool {
+    let date = match number {
+        19_000_101..=20_991_231 => number,
+        19_000_101_000_000..=20_991_231_235_959 => number / 1_000_000,
+        _ => return false,
+    };
+    (1..=12).contains(&(date / 100 % 100)) && (1..=31).contains(&(date % 100))
 }
 
 /// A decimal number times ten to the power of `scale`, rounded half up. The outer `None` is for what is no
@@ -253,6 +272,16 @@ mod tests {
             let decoder = csv::Decoder::new(schema.clone(), options).expect("types fit");
             assert_eq!(read(decoder, &(numbers.join("\n") + "\n")), expected);
         }
+    }
+
+    #[test]
+    fn digits_of_a_date_are_not_taken_for_milliseconds() {
+        let numbers = ["20240131", "20240131120000", "19991231", "20240000", "20241301", "86399999"];
+        let lines = numbers.map(|number| format!("{{\"t\":{number}}}\n")).concat();
+        let decoder = json::Decoder::new(columns(&["t TIMESTAMP"]), 1000).expect("types fit");
+        let found = read(decoder.converting(Conversion::Cast), &lines);
+        assert!(found.starts_with("{\"t\":\"1970-01-01T05:37:20Z\"}\n"), "{found}");
+        assert!(found.ends_with("bad: [1, 2, 3]\n"), "{found}");
     }
 
     #[test]
