@@ -131,9 +131,29 @@ impl Column {
         Some(Column { name: name.to_lowercase(), type_name, shape, character_set, collation })
     }
 
-    /// The sum makes a number of bits, and drops the zeros of `ZEROFILL`.
+    /// The expression by which a snapshot reads it.
     pub fn selected(&self) -> String {
-        quote(&self.name) + if matches!(self.shape, Shape::Number(_)) { " + 0" } else { "" }
+        let name = quote(&self.name);
+        match self.shape {
+            // The sum makes a number of bits, and drops the zeros of `ZEROFILL`.
+            Shape::Number(_) => name + " + 0",
+            // The server stores bytes beyond ASCII, and would send each as `?`. From latin1 they stay apart.
+            _ if self.is_ascii() => format!("CONVERT(CAST({name} AS BINARY) USING latin1)"),
+            _ => name,
+        }
+    }
+
+    fn is_ascii(&self) -> bool {
+        self.character_set == "ascii"
+    }
+
+    /// The character set in which a selected text is not valid, if any. The server lets a text pass as UTF-8
+    /// that encodes a surrogate.
+    pub fn violated_character_set(&self, text: &[u8]) -> Option<&'static str> {
+        match self.is_ascii() {
+            true => (!text.is_ascii()).then_some("ASCII"),
+            false => std::str::from_utf8(text).is_err().then_some("UTF-8"),
+        }
     }
 
     /// Whether it is sorted as its printed values are compared.
@@ -160,4 +180,25 @@ pub fn is_after(left: &[String], right: &[String]) -> String {
     pairs.fold("FALSE".to_owned(), |rest, (left, right)| {
         format!("({left} > {right} OR {left} = {right} AND {rest})")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_beyond_ascii_is_not_read_as_a_question_mark() {
+        let column = |character_set: &str| {
+            let facts = ["n", "varchar", character_set, "", "9"].map(str::to_owned);
+            Column::of_catalog(facts.into()).expect("it has all facts")
+        };
+        let (ascii, unicode) = (column("ascii"), column("utf8mb4"));
+        assert_eq!(ascii.selected(), "CONVERT(CAST(`n` AS BINARY) USING latin1)");
+        assert_eq!(unicode.selected(), "`n`");
+        // The server sends the stored byte E9 as this letter.
+        assert_eq!(ascii.violated_character_set("é".as_bytes()), Some("ASCII"));
+        assert_eq!(ascii.violated_character_set(b"a?"), None);
+        assert_eq!(unicode.violated_character_set("é".as_bytes()), None);
+        assert_eq!(unicode.violated_character_set(b"\xED\xA0\x80"), Some("UTF-8"));
+    }
 }

@@ -128,7 +128,7 @@ impl<'a> View<'a> {
                 rows.push(row);
             }
         };
-        let Some(count) = query(&mut self.session, sql, keep).await? else { return Ok(None) };
+        let Some(count) = query(&mut self.session, &self.table, sql, keep).await? else { return Ok(None) };
         let kept = rows.len() as u64;
         let fitting = kept * PAGE_BYTES as u64 / (2 * bytes as u64 + 1);
         self.page_rows = fitting.clamp(1, self.session.settings.page_rows);
@@ -171,7 +171,7 @@ impl<'a> View<'a> {
                     take(&row);
                 }
             };
-            let count = query(session, sql, keep).await?;
+            let count = query(session, table, sql, keep).await?;
             if count != Some(limit) {
                 return Ok(count.is_some());
             }
@@ -182,6 +182,7 @@ impl<'a> View<'a> {
 /// Reads a page, and returns the count of its rows; `None` if a migration has come between.
 async fn query(
     session: &mut Session<'_>,
+    table: &Table,
     sql: String,
     mut take: impl FnMut(Row) + Send,
 ) -> Result<Option<u64>> {
@@ -200,7 +201,7 @@ async fn query(
     loop {
         match in_time(settings, rows.next().map(unless_migrated)).await? {
             Some(Some(row)) => {
-                check_texts(&row)?;
+                check_texts(table, &row)?;
                 take(print(row));
             }
             Some(None) => break,
@@ -213,16 +214,17 @@ async fn query(
     Ok(Some(count))
 }
 
-/// Refuses a text that is not UTF-8, which the server lets pass if it encodes a surrogate.
-fn check_texts(row: &mysql_async::Row) -> Result<()> {
+/// Refuses a text of a page that is not valid in its character set.
+fn check_texts(table: &Table, row: &mysql_async::Row) -> Result<()> {
     const BINARY: u16 = 63;
-    for (index, column) in row.columns_ref().iter().enumerate() {
-        if column.character_set() != BINARY
+    let columns = table.columns.iter().chain(&table.key).zip(row.columns_ref());
+    for (index, (column, sent)) in columns.enumerate() {
+        if sent.character_set() != BINARY
             && let Some(mysql_async::Value::Bytes(text)) = row.as_ref(index)
-            && std::str::from_utf8(text).is_err()
+            && let Some(character_set) = column.violated_character_set(text)
         {
-            let (table, name) = (column.table_str(), column.name_str());
-            return Err(not_ready(format!("a text in {table}.{name} is not valid UTF-8"), "correct it"));
+            let cause = format!("a text in {table}.{} is not valid {character_set}", quote(&column.name));
+            return Err(not_ready(cause, "correct it"));
         }
     }
     Ok(())
