@@ -119,7 +119,7 @@ class RecordContext(TimerService):
         return self
 
     def current_processing_time(self) -> int:
-        return self._cursor.processing_time_ms
+        return self._store.clock.now_ms()
 
     def current_watermark(self) -> int:
         return self._cursor.watermark_ms

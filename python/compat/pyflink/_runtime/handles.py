@@ -43,7 +43,7 @@ class _Handle:
         (self._store.cells or self._store.load()).clear(self._name)
 
     def _expiry(self) -> int:
-        return min(self._store.now_ms + self._ttl_ms, MAX_TIME) if self._ttl_ms else MAX_TIME
+        return min(self._store.clock.now_ms() + self._ttl_ms, MAX_TIME) if self._ttl_ms else MAX_TIME
 
     def _take(self, namespaces: Iterable[Any], target: Any) -> list[Any]:
         """Empties these namespaces, returns what they held, and points the handle at `target`."""
@@ -136,7 +136,7 @@ class _List(_Handle, state.ListState[Any]):
     def get(self) -> list[Any]:
         cells = self._store.cells or self._store.load()
         if self._name in cells.deadlines and len(cells.elements(self._name)) > LONG_LIST:
-            cells.expire_elements(self._name, self._store.now_ms)
+            cells.expire_elements(self._name, self._store.clock.now_ms())
         values = list(cells.elements(self._name))
         if self._reads_renew:
             self.clear()

@@ -26,14 +26,13 @@ MIN_TIME = -(2**63)
 class Cursor:
     """What goes with the record under way. An emitted value gets the `timestamp` that is set at that moment."""
 
-    __slots__ = ("input_index", "key", "late_rows", "processing_time_ms", "row", "timestamp", "watermark_ms")
+    __slots__ = ("input_index", "key", "late_rows", "row", "timestamp", "watermark_ms")
 
     def __init__(self) -> None:
         self.timestamp: int | None = None
         self.key: bytes | None = None
         self.input_index = 0
         self.watermark_ms = MIN_TIME
-        self.processing_time_ms = 0
         # The index of the record in its batch, and those of the batch's records that a window has dropped.
         self.row = 0
         self.late_rows: list[int] = []

@@ -12,6 +12,7 @@ from weir._stage import KeyState, LogChange, Step
 
 from pyflink._runtime import handles, keys
 from pyflink._runtime.cells import MAX_TIME, Cells
+from pyflink._runtime.clock import Clock
 from pyflink._runtime.host import MIN_TIME
 from pyflink._runtime.logs import Logs, due
 from pyflink.datastream.state import StateDescriptor
@@ -25,11 +26,11 @@ _RENEWALS_MAX = 100_000
 
 
 class KeyedStore:
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
         # The cells of the current key, or None until they are first used.
         self.cells: Cells | None = None
         self.key_bytes: bytes | None = None
-        self.now_ms = 0
+        self.clock = clock
         self.logs = Logs()
         self._stored: dict[bytes, bytes] = {}
         self._loaded: dict[bytes, Cells] = {}
@@ -60,7 +61,7 @@ class KeyedStore:
     def begin(self, step: Step) -> None:
         self._stored = step.states
         self._loaded = {}
-        self.now_ms = step.processing_time_ms
+        self.clock.begin(step.processing_time_ms)
         self.logs.begin(step)
 
     def select(self, key: bytes | None) -> None:
@@ -81,8 +82,8 @@ class KeyedStore:
             if cells.kinds != self._kinds:
                 cells.check_kinds(self._kinds)
             self._loaded[key] = cells
-            if cells.deadlines:
-                cells.expire(self.now_ms)
+        if cells.deadlines:
+            cells.expire(self.clock.now_ms())
         self.cells = cells
         return cells
 

@@ -11,6 +11,7 @@ import pyarrow as pa
 from weir._stage import StageContext, Step, StepResult
 
 from pyflink._runtime import batches, pickling, program, steps
+from pyflink._runtime.clock import Clock
 from pyflink._runtime.contexts import SubtaskContext
 from pyflink._runtime.copying import detached
 from pyflink._runtime.host import Cursor, Emit, Host
@@ -30,7 +31,7 @@ class FusedStage:
         self._classes = classes
         self._settings = settings
         self._cursor = Cursor()
-        self._store = KeyedStore()
+        self._store = KeyedStore(Clock())
         self._broadcast_maps: dict[str, dict[Any, Any]] = {}
         self._closing = contextlib.ExitStack()
         main_schema, *side_schemas = context.schemas
@@ -44,7 +45,7 @@ class FusedStage:
         hosts = []
         for position, step in reversed(list(enumerate(settings["steps"]))):
             # Only the first step has keys. The others get a store that says so when it is used.
-            store = KeyedStore() if position else self._store
+            store = KeyedStore(self._store.clock) if position else self._store
             runtime_context = SubtaskContext(context, settings["name"], settings["job_parameters"], store)
             emitters = {tag_id: output.emit for owner, tag_id, output in sides if owner == position}
             emit = self._calls.process
@@ -137,7 +138,6 @@ class FusedStage:
     def _begin(self, step: Step) -> None:
         pickling.activate(self._classes)
         self._cursor.watermark_ms = step.watermark_ms
-        self._cursor.processing_time_ms = step.processing_time_ms
         self._store.begin(step)
         if step.shared is not None:
             for name, entries in pickling.loads(step.shared).items():

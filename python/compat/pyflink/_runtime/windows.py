@@ -81,7 +81,7 @@ class _TriggerContext(Trigger.OnMergeContext, WindowAssigner.WindowAssignerConte
         return self._host.runtime_context.get_metrics_group()
 
     def get_current_processing_time(self) -> int:
-        return self._host.cursor.processing_time_ms
+        return self._host.store.clock.now_ms()
 
     def get_current_watermark(self) -> int:
         return self._host.cursor.watermark_ms
@@ -141,7 +141,7 @@ class _FunctionContext:
         return self._window
 
     def current_processing_time(self) -> int:
-        return self._host.cursor.processing_time_ms
+        return self._host.store.clock.now_ms()
 
     def current_watermark(self) -> int:
         return self._host.cursor.watermark_ms
