@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import decimal
 import importlib
 import io
 import json
@@ -20,6 +21,7 @@ from pyflink._job import payloads, running
 from pyflink.common import Configuration, Duration, SimpleStringSchema, Types, WatermarkStrategy
 from pyflink.datastream import KeyedProcessFunction, StreamExecutionEnvironment
 from pyflink.datastream.connectors import kafka
+from pyflink.datastream.formats import _big_numbers
 
 PACKAGES = Path(__file__).resolve().parent.parent
 PRELUDE = """
@@ -93,6 +95,13 @@ class JobFileTest(WithDirectory):
         self.assertNotEqual(versions(lambda row: row["merchant"]), [card])
         self.assertNotEqual(versions(by("card")), versions(by("merchant")))
         self.assertEqual(versions(by("card"), stated=card)[1:], [card])
+
+    def test_a_row_with_a_big_number_has_field_names(self):
+        payment = Types.ROW_NAMED(["card", "amount"], [Types.STRING(), Types.BIG_DEC()])
+        env = StreamExecutionEnvironment.get_execution_environment()
+        texts = env.from_collection([], _big_numbers.as_texts(payment))._stream
+        parse = _big_numbers.parsed(texts, payment, ignores_errors=False).node.step["function"]
+        self.assertEqual(parse(("a", "12.50")).as_dict(), {"card": "a", "amount": decimal.Decimal("12.50")})
 
     def test_functions_and_the_next_key_selector_share_a_stage(self):
         job = self.written(lambda env: kafka_stream(env).map(len).filter(bool).key_by(str).sum(0).map(str).print())

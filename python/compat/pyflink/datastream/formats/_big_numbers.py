@@ -17,8 +17,15 @@ from pyflink._job import graph
 from pyflink._job.graph import Stream
 from pyflink._runtime import printing, program, values
 from pyflink.common.time import Instant
-from pyflink.common.typeinfo import CompositeTypeInfo, MapTypeInfo, SequenceTypeInfo, TypeInformation, Types
-from pyflink.common.types import Row
+from pyflink.common.typeinfo import (
+    CompositeTypeInfo,
+    MapTypeInfo,
+    RowTypeInfo,
+    SequenceTypeInfo,
+    TypeInformation,
+    Types,
+)
+from pyflink.common.types import Row, RowKind, make_row
 
 Change = Callable[[Any, TypeInformation], Any]
 
@@ -72,7 +79,11 @@ def _changed(value: Any, of: TypeInformation, change: Change) -> Any:
         return change(value, of)
     if isinstance(of, CompositeTypeInfo):
         fields = zip(values.fields_of(value, of.get_field_names()), of.get_field_types(), strict=True)
-        return tuple(_changed(field, field_type, change) for field, field_type in fields)
+        changed = [_changed(field, field_type, change) for field, field_type in fields]
+        if not isinstance(of, RowTypeInfo):
+            return tuple(changed)
+        kind = value.get_row_kind() if isinstance(value, Row) else RowKind.INSERT
+        return make_row(of.get_field_names(), changed, kind)
     if isinstance(of, MapTypeInfo):
         return {_changed(key, of.key_type, change): _changed(value[key], of.value_type, change) for key in value}
     if isinstance(of, SequenceTypeInfo) and not isinstance(value, bytes | bytearray):
