@@ -20,6 +20,7 @@ from typing import Any
 from pyflink._job import config as keys
 from pyflink._job import job_file
 from pyflink._job.graph import Graph, Node, Operator, Stream
+from pyflink._runtime import module_values
 from pyflink.common.job_client import JobClient
 from pyflink.common.job_status import JobStatus
 from pyflink.util.exceptions import JavaException
@@ -101,7 +102,9 @@ class _LocalRun:
             command += ["--fromSavepoint", savepoint]
         # Functions find the modules that the program found.
         search_path = os.pathsep.join(os.path.abspath(entry) for entry in sys.path)
-        environment = {**os.environ, "PYTHONPATH": search_path}
+        values_path = Path(directory.name, "modules.pickle")
+        module_values.write(values_path)
+        environment = {**os.environ, "PYTHONPATH": search_path, module_values.FILE_VARIABLE: str(values_path)}
 
         sys.stdout.flush()
         started: Future[subprocess.Popen[str]] = Future()

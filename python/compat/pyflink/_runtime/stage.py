@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow as pa
 from weir._stage import StageContext, Step, StepResult
 
-from pyflink._runtime import batches, pickling, program, steps
+from pyflink._runtime import batches, module_values, pickling, program, steps
 from pyflink._runtime.clock import Clock
 from pyflink._runtime.contexts import SubtaskContext
 from pyflink._runtime.copying import detached
@@ -19,6 +19,7 @@ from pyflink._runtime.keyed import KeyedStore
 
 
 def create(payload: bytes, context: StageContext) -> FusedStage:
+    module_values.install()
     settings, classes = pickling.load_program(payload)
     if settings["version"] != program.VERSION:
         raise ValueError("The job was made by another version of weir-pyflink. Install the same one on both sides.")
@@ -134,6 +135,7 @@ class FusedStage:
     def close(self) -> None:
         self._store.logs.close()
         self._closing.close()
+        module_values.report_changes()
 
     def _begin(self, step: Step) -> None:
         pickling.activate(self._classes)

@@ -1,0 +1,71 @@
+"""Under `python job.py`, functions see the variables of the program's modules as the program has left them."""
+
+import contextlib
+import importlib
+import io
+import os
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+from pyflink._job import config
+from pyflink._runtime import module_values
+
+SOURCE = """
+import queue
+
+HIGH = 10_000
+MISSING = object()
+connection = None
+alerts = queue.Queue()
+results = []
+
+class Settings:
+    country = "DE"
+
+def is_high(amount, other=MISSING):
+    return amount > HIGH and other is MISSING
+"""
+
+
+class ModuleValuesTest(unittest.TestCase):
+    def setUp(self):
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (directory / "own_limits.py").write_text(SOURCE)
+        self.path = directory / "values"
+        self.enterContext(mock.patch.object(sys, "path", [str(directory), *sys.path]))
+        self.enterContext(mock.patch.object(sys, "meta_path", sys.meta_path.copy()))
+        self.enterContext(mock.patch.dict(os.environ, {module_values.FILE_VARIABLE: str(self.path)}))
+        self.enterContext(mock.patch.object(module_values, "_watched", []))
+        self.enterContext(mock.patch.object(config, "_warned", set()))
+        self.said = self.enterContext(contextlib.redirect_stderr(io.StringIO()))
+        self.of_program = importlib.import_module("own_limits")
+        self.addCleanup(sys.modules.pop, "own_limits")
+
+    def of_functions(self):
+        with mock.patch.object(module_values, "_own_modules", return_value=[("own_limits", self.of_program)]):
+            module_values.write(self.path)
+        del sys.modules["own_limits"]
+        module_values.install.__wrapped__()
+        return importlib.import_module("own_limits")
+
+    def test_libraries_are_not_the_programs_own(self):
+        names = dict(module_values._own_modules()).keys()
+        self.assertEqual(names & {"own_limits", "json", "cloudpickle", "pyflink"}, {"own_limits"})
+
+    def test_changed_values_arrive_and_others_keep_their_identity(self):
+        self.of_program.HIGH = 100
+        self.of_program.Settings.country = "FR"
+        self.of_program.added = {"a": 1}
+        limits = self.of_functions()
+        self.assertEqual((limits.is_high(500), limits.Settings.country, limits.added), (True, "FR", {"a": 1}))
+        self.assertNotIn("do not see", self.said.getvalue())
+
+    def test_what_cannot_be_shared_is_named(self):
+        self.of_program.connection = (number for number in ())
+        self.of_functions().results.append(1)
+        module_values.report_changes()
+        for name in ("connection", "alerts", "results"):
+            self.assertIn(f"own_limits.{name}.", self.said.getvalue())
