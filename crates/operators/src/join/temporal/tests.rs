@@ -61,3 +61,17 @@ fn late_row_meets_the_current_version_if_that_was_valid_and_downstream_takes_the
         assert_eq!(results(&transcript), expected, "{transcript}");
     }
 }
+
+/// So a restore, after which such a row is late too, loses no version that the subtask would have had.
+#[test]
+fn row_behind_a_replaced_version_is_late_once_the_join_has_stopped_waiting() {
+    for (max_wait, is_on_arrival) in [(Some(5_000_000), false), (None, true)] {
+        let timing = JoinTiming::Temporal { max_wait, flag_column: None, is_on_arrival, history: 0 };
+        let mut runner = Case::new(JoinType::Inner, timing).runner();
+        runner.run("rows@1 x 1 1 | x 2 8");
+        runner.input_watermarks(&[EventTime(9_000_000), EventTime(0)]);
+        runner.run("clock 6");
+        let transcript = runner.run("rows x 1 7");
+        assert_eq!(results(&transcript), (vec![], 1), "{transcript}");
+    }
+}
