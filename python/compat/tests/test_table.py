@@ -411,6 +411,22 @@ class StreamTest(unittest.TestCase):
         (watermark,) = [operator for operator in operators if operator["kind"] == "watermark"]
         self.assertEqual((watermark.get("parallelism"), watermark.get("straggler_timeout")), (1, "1 s"))
 
+    def test_a_stream_is_read_in_any_database_and_its_placeholder_never(self):
+        self.tables.execute_sql("CREATE DATABASE `fraud.eu`; USE `fraud.eu`")
+        table = self.tables.from_data_stream(self.payments)
+        self.tables.use_database("default_database")
+        self.tables.to_data_stream(table).print()
+        operators = json.loads(self.streams.get_execution_plan())["operators"]
+        self.assertEqual([each["kind"] for each in operators if each["uid"].endswith("Table_0-datagen")], ["project"])
+        self.tables._stream_tables.clear()
+        self.assertRaisesRegex(TableException, "stream of another table environment", table.execute)
+
+    def test_a_table_is_refused_by_an_environment_in_which_its_name_means_another_stream(self):
+        other = StreamTableEnvironment.create(self.streams)
+        own, foreign = other.from_data_stream(self.payments), self.tables.from_data_stream(self.payments)
+        for use in (own.union_all, other.to_data_stream, lambda table: other.create_temporary_view("v", table)):
+            self.assertRaisesRegex(TableException, "belongs to another table environment", use, foreign)
+
     def test_an_updating_table_gives_its_changes(self):
         self.tables.get_config().set("table.exec.mini-batch.enabled", "false")
         self.tables.create_temporary_view("payments", self.payments, col("id"), col("cents"))

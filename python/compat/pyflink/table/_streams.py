@@ -1,10 +1,12 @@
 """Joins planned SQL with the streams of a program.
 
-The planner knows a stream as a table of `datagen`. In each plan, the stream then takes the place of that source.
+The planner knows a stream as a placeholder: a table of `datagen` whose settings mark it, and name the stream. Plans
+reach a job only through `add_job`, which puts the stream in the place of each marked source, or fails.
 """
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -27,6 +29,9 @@ from pyflink.table.schema import DeclaredColumn, Schema
 from pyflink.util.exceptions import TableException
 
 _SOURCE_WATERMARK = "SOURCE_WATERMARK()"
+# The `start` that marks a placeholder. Its `seed` is the key of its stream.
+_PLACEHOLDER_START = "0001-01-01T00:00:00.000001Z"
+_stream_numbers = itertools.count()
 # The columns that the table of a changelog stream has beside its own.
 _KIND = "$kind"
 _ARRIVAL = "$arrival"
@@ -54,6 +59,8 @@ _SCALAR_TYPES = {
 class StreamTable:
     """A stream that SQL reads."""
 
+    # It differs for all streams of a program.
+    key: str
     exported_uid: str
     # By the name of a stored column of the table, its expression over the stream.
     values: Mapping[str, str]
@@ -96,9 +103,12 @@ def stream_table(
         values[_KIND] = _column(CHANGE) if has_kinds else "CAST(0 AS TINYINT)"
         stored += [DeclaredColumn(_KIND, "TINYINT"), DeclaredColumn(_ARRIVAL, expression="PROCTIME()")]
         schema = replace(schema, _primary_key=())
-    source = {"connector": "datagen"} | ({"number-of-rows": "1"} if _is_bounded(stream) else {})
+    key = str(next(_stream_numbers))
+    source = {"connector": "datagen", "start": _PLACEHOLDER_START, "seed": key}
+    if _is_bounded(stream):
+        source["number-of-rows"] = "1"
     definition = f"{replace(schema, _columns=stored)} {options(source)}"
-    return StreamTable(graph.export(stream).uid, values, keeps_watermarks, definition)
+    return StreamTable(key, graph.export(stream).uid, values, keeps_watermarks, definition)
 
 
 def _inserts_only(stream: Stream) -> Stream:
@@ -173,7 +183,7 @@ def add_job(graph: Graph, job: Mapping[str, Any], streams: Mapping[str, StreamTa
         _functions.mark(operator)
         if not operator["inputs"] and operator.get("format") == "raw":
             operator |= AS_JAVA_READS_TEXT
-        if table := streams.get(job["read_tables"].get(uid)):
+        if table := _stream_of_placeholder(operator, streams):
             read = [column["name"] for column in operator["schema"]]
             columns = [f"{table.values[name]} AS {_column(name)}" for name in read]
             operators[uid] = {"uid": uid, "kind": "project", "inputs": [table.exported_uid], "columns": columns}
@@ -191,6 +201,14 @@ def add_job(graph: Graph, job: Mapping[str, Any], streams: Mapping[str, StreamTa
     for node in nodes.values():
         node.inputs = [replace(stream, node=sources.get(stream.node, stream.node)) for stream in node.inputs]
     return {uid: sources.get(node, node) for uid, node in nodes.items()}
+
+
+def _stream_of_placeholder(operator: Mapping[str, Any], streams: Mapping[str, StreamTable]) -> StreamTable | None:
+    if operator.get("start") != _PLACEHOLDER_START:
+        return None
+    if operator["seed"] not in streams:
+        raise TableException("The query reads a stream of another table environment: convert it with this one.")
+    return streams[operator["seed"]]
 
 
 def _behind_stream(operator: dict[str, Any], table: StreamTable) -> dict[str, Any]:

@@ -37,7 +37,8 @@ class StatementSet:
             descriptor = target._or_schema(columns)
             target = self._environment._session.new_table_name()
             self._environment.create_temporary_table(target, descriptor)
-        return self.add_insert_sql(f"INSERT {'OVERWRITE' if overwrite else 'INTO'} {qualified(target)}\n{table._query}")
+        query = table._query_in(self._environment)
+        return self.add_insert_sql(f"INSERT {'OVERWRITE' if overwrite else 'INTO'} {qualified(target)}\n{query}")
 
     def _statement(self) -> str:
         if not self._inserts:

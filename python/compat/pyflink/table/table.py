@@ -46,6 +46,12 @@ class Table:
     def _query(self) -> str:
         return self._environment._session.as_meant(self._text, self._written)
 
+    def _query_in(self, environment: TableEnvironment) -> str:
+        """In another environment, its names would mean other tables and streams."""
+        if environment is not self._environment:
+            raise TableException("This Table belongs to another table environment: make all tables with one.")
+        return self._query
+
     def __str__(self) -> str:
         """A name by which SQL can read it."""
         session = self._environment._session
@@ -64,9 +70,9 @@ class Table:
     def _names(self) -> list[str]:
         return self._schema.get_field_names()
 
-    def _from(self) -> str:
+    def _from(self, reader: Table | None = None) -> str:
         # The query may end in a comment.
-        return f"({self._query}\n)"
+        return f"({self._query_in((reader or self)._environment)}\n)"
 
     def _sql_of(self, value: Any) -> str:
         if isinstance(value, str):
@@ -169,7 +175,8 @@ class Table:
         if shared := set(self._names()) & set(right._names()):
             raise ValueError(f"both tables have the columns {names(sorted(shared))}: rename those of one")
         condition = "TRUE" if predicate is None else self._sql_of(predicate)
-        return self._then(f"SELECT * FROM {self._from()} AS `$l` {kind} JOIN {right._from()} AS `$r` ON {condition}")
+        sides = f"{self._from()} AS `$l` {kind} JOIN {right._from(self)} AS `$r`"
+        return self._then(f"SELECT * FROM {sides} ON {condition}")
 
     def join(self, right: Table, join_predicate: Expression | None = None) -> Table:
         return self._join("INNER", right, join_predicate)
@@ -199,7 +206,7 @@ class Table:
         return self._join_lateral("LEFT", table_function_call, join_predicate)
 
     def _combine(self, operation: str, right: Table) -> Table:
-        return self._then(f"{self._from()} {operation} {right._from()}")
+        return self._then(f"{self._from()} {operation} {right._from(self)}")
 
     def union(self, right: Table) -> Table:
         return self._combine("UNION", right)

@@ -222,12 +222,12 @@ class TableEnvironment:
         table = table_or_data_stream
         if not isinstance(table, Table):
             table = self._table_of_stream(table, fields_or_schema)
-        self._create("TEMPORARY VIEW", view_path, f"AS\n{table._query}", False)
+        self._create("TEMPORARY VIEW", view_path, f"AS\n{table._query_in(self)}", False)
 
     register_table = create_temporary_view
 
     def create_view(self, view_path: str, table: Table, ignore_if_exists: bool = False) -> None:
-        self._create("VIEW", view_path, f"AS\n{table._query}", ignore_if_exists)
+        self._create("VIEW", view_path, f"AS\n{table._query_in(self)}", ignore_if_exists)
 
     def _create(self, kind: str, path: str, definition: str, may_exist: bool) -> None:
         self._session.run(f"CREATE {kind} {'IF NOT EXISTS ' * may_exist}{qualified(path)} {definition}")
@@ -238,7 +238,7 @@ class TableEnvironment:
         name = self._session.new_table_name()
         table = _streams.stream_table(self._graph, data_stream._stream, fields, is_changelog)
         self._create("TEMPORARY TABLE", name, table.definition, False)
-        self._stream_tables[name] = table
+        self._stream_tables[table.key] = table
         return self.from_path(name)
 
     def create_temporary_system_function(self, name: str, function: UserDefinedFunctionWrapper) -> None:
@@ -333,7 +333,7 @@ class StreamTableEnvironment(TableEnvironment):
         return Table(self, _streams.present_rows(changes._from(), changes._names(), schema._primary_key))
 
     def _stream_of(self, table: Table) -> Stream:
-        step = self._session.run(table._query)[-1]
+        step = self._session.run(table._query_in(self))[-1]
         if step["result"]["event_time"] is None:
             step = self._planned_with_event_time(table) or step
         self._configure_graph(step["job"])
