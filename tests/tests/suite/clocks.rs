@@ -136,3 +136,16 @@ fn sessions_in_the_repeated_hour_share_their_bounds_and_differ_in_their_first_in
     );
     assert!(starts.contains("1 2"), "{starts}");
 }
+
+#[test]
+fn window_time_of_a_session_in_the_repeated_hour_is_its_last_instant() {
+    let found = query_in_berlin(
+        "1792887000000\n1792890600000\n",
+        "SELECT CONCAT_WS(' ', CAST(COUNT(DISTINCT ended) AS STRING),
+           CAST(SUM(CASE WHEN ended > began THEN 1 ELSE 0 END) AS STRING)) AS ends
+         FROM (SELECT window_time AS ended, MIN(t) AS began
+           FROM SESSION(TABLE reports, DESCRIPTOR(t), INTERVAL '5' MINUTE)
+           GROUP BY window_start, window_end, window_time)",
+    );
+    assert!(found.contains("2 2"), "{found}");
+}

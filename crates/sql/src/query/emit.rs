@@ -174,6 +174,21 @@ impl<'a> Emitter<'a> {
             .collect()
     }
 
+    fn projected(&mut self, step: Step<'_>, items: &[(String, Scalar)], mut input: Stream) -> Result<Stream> {
+        // Processing time is read where its value is needed.
+        let is_later =
+            |value: &Scalar| value.as_column().is_some_and(|name| !input.values.contains_key(name));
+        let (mut names, mut values) = (Vec::new(), Vec::new());
+        for item in items.iter().filter(|(name, value)| step.needed.contains(name) && !is_later(value)) {
+            names.push(item.0.clone());
+            values.push(self.projected_value(step, item, &input)?);
+        }
+        let values = self.express(&mut input, &values);
+        input.values.retain(|name, _| name.starts_with(LATE));
+        input.values.extend(names.into_iter().zip(values));
+        Ok(input)
+    }
+
     fn node(&mut self, step: Step<'_>, mut inputs: Vec<Stream>) -> Result<Stream> {
         let mut input = if inputs.is_empty() { Stream::default() } else { inputs.remove(0) };
         match &step.node.op {
@@ -192,18 +207,7 @@ impl<'a> Emitter<'a> {
             }
             Op::Signed { time, sign } => Ok(self.signed(step, (time, sign), input)),
             Op::Unsigned { sign, reads, found } => Ok(self.unsigned(step, sign, [reads, found], input)),
-            Op::Project(items) => {
-                // Processing time is read where its value is needed.
-                let is_later =
-                    |value: &Scalar| value.as_column().is_some_and(|name| !input.values.contains_key(name));
-                let items =
-                    items.iter().filter(|(name, value)| step.needed.contains(name) && !is_later(value));
-                let (names, values): (Vec<String>, Vec<Scalar>) = items.cloned().unzip();
-                let values = self.express(&mut input, &values);
-                input.values.retain(|name, _| name.starts_with(LATE));
-                input.values.extend(names.into_iter().zip(values));
-                Ok(input)
-            }
+            Op::Project(items) => self.projected(step, items, input),
             Op::Filter(conditions) => {
                 self.filter(&mut input, conditions.iter().map(|condition| &condition.holds));
                 Ok(input)

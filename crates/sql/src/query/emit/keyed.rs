@@ -28,6 +28,11 @@ pub(super) fn window_columns() -> BTreeSet<String> {
     WINDOW_COLUMNS.map(str::to_owned).into()
 }
 
+/// The name under which a stream has the instant of a session's end, until the next projection.
+fn instant_name(end: &str) -> String {
+    format!("$instant_of_{end}")
+}
+
 pub(super) fn lifetime(ttl_us: Option<i64>) -> Value {
     ttl_us.map_or(Value::Null, duration)
 }
@@ -64,7 +69,27 @@ impl Emitter<'_> {
         for (name, column) in windowing.bounds.iter().zip(WINDOW_COLUMNS) {
             output.values.insert(name.clone(), scalar::wall_time(time_column(column), self.plan.zone));
         }
+        output.values.insert(instant_name(&windowing.bounds[1]), time_column(WINDOW_COLUMNS[1]));
         self.set_zone(output);
+    }
+
+    /// The value of an item of a projection. The `window_time` of a session is computed from the instant of
+    /// its end, because the wall time is ambiguous in the hour that autumn repeats.
+    pub(super) fn projected_value(
+        &self,
+        step: Step<'_>,
+        (name, value): &(String, Scalar),
+        input: &Stream,
+    ) -> Result<Scalar> {
+        let is_window_time = matches!(step.node.facts.times.get(name), Some(Time::FromZone(_)));
+        let instant = value.columns().first().map(|end| instant_name(end));
+        let instant = instant.filter(|instant| is_window_time && input.values.contains_key(instant));
+        let (Some(instant), SqlType::TimestampLtz(digits)) = (instant, &value.sql_type) else {
+            return Ok(value.clone());
+        };
+        let end = Scalar { sql_type: SqlType::Timestamp(3), ..time_column(&instant) };
+        let time = self.plan.window_time(&end, &SqlType::Timestamp(*digits))?;
+        Ok(Scalar { pieces: time.pieces, ..value.clone() })
     }
 
     /// The columns by which an operator knows the windows that the rows of one of its inputs already have.
