@@ -22,6 +22,7 @@ from pyflink.common import Configuration, Duration, SimpleStringSchema, Types, W
 from pyflink.datastream import KeyedProcessFunction, StreamExecutionEnvironment
 from pyflink.datastream.connectors import kafka
 from pyflink.datastream.formats import _big_numbers
+from pyflink.util.exceptions import JavaException
 
 PACKAGES = Path(__file__).resolve().parent.parent
 PRELUDE = """
@@ -95,6 +96,39 @@ class JobFileTest(WithDirectory):
         self.assertNotEqual(versions(lambda row: row["merchant"]), [card])
         self.assertNotEqual(versions(by("card")), versions(by("merchant")))
         self.assertEqual(versions(by("card"), stated=card)[1:], [card])
+
+    def job_that_reads_a_variable(self, config):
+        """Returns the payload of its stage, and its warnings."""
+        rules = self.directory / "rules.py"
+        rules.write_text("import os\nLIMIT = os.getenv('FRAUD_LIMIT', '9')\nZONE = os.environ.get('TZ')\n")
+
+        def build(env):
+            env._graph.config.update(config)
+            env._graph.python_files.append(str(rules))
+            env.from_collection([os.urandom(100_000)]).print()
+
+        variables = {"FRAUD_LIMIT": "secret 100", "WEIR_PYFLINK_PICKLE_DIRECTORY": str(self.directory / "pickles")}
+        with mock.patch.dict(os.environ, variables), mock.patch("pyflink._job.config.warn") as warn:
+            stage = self.written(build)["operators"][1]
+        return base64.b64decode(stage["function"]["payload"]), [call.args[0] for call in warn.call_args_list]
+
+    def test_a_variable_that_functions_would_not_get_is_named(self):
+        payload, (warning,) = self.job_that_reads_a_variable({})
+        self.assertTrue(warning.endswith("-D python.environment=FRAUD_LIMIT."), warning)
+        self.assertNotIn(b"secret 100", payload)
+
+    def test_a_listed_variable_travels_only_in_what_is_sealed(self):
+        payload, warnings = self.job_that_reads_a_variable({"python.environment": "FRAUD_LIMIT"})
+        self.assertEqual(warnings, [])
+        (unsealed,) = (self.directory / "pickles").iterdir()
+        self.assertNotIn(b"secret 100", unsealed.read_bytes() + self.path.read_bytes())
+        with (
+            mock.patch.dict(os.environ),
+            mock.patch("pyflink._runtime.stage.create", lambda *_: os.getenv("FRAUD_LIMIT")),
+        ):
+            self.assertEqual(payloads.create(payload, None), "secret 100")
+        with self.assertRaisesRegex(JavaException, "in the clear"):
+            self.job_that_reads_a_variable({"python.environment": "FRAUD_LIMIT", "python.has-secrets": "false"})
 
     def test_a_row_with_a_big_number_has_field_names(self):
         payment = Types.ROW_NAMED(["card", "amount"], [Types.STRING(), Types.BIG_DEC()])
@@ -209,7 +243,7 @@ class JobFileTest(WithDirectory):
 
     def test_a_changed_or_missing_pickle_is_not_loaded(self):
         pickled = bytes(100_000)
-        payload = base64.b64decode(payloads.Payloads(self.directory / "pickles").add(pickled, "map"))
+        payload = base64.b64decode(payloads.Payloads(self.directory / "pickles", {}).add(pickled, "map"))
         self.assertEqual(payloads.unpacked(payload), pickled)
         (path,) = (self.directory / "pickles").iterdir()
         path.write_bytes(b"other")

@@ -18,6 +18,14 @@ const ARGUMENTS: &str = "python.arguments";
 const PICKLE_DIRECTORY: &str = "python.pickle-directory";
 /// With `false`, the cluster does not seal the pickled functions.
 const HAS_SECRETS: &str = "python.has-secrets";
+/// The names of the environment variables whose values the job carries to its functions.
+const ENVIRONMENT: &str = "python.environment";
+/// The keys that the program's `pyflink` reads, each with the variable that hands it over.
+const HANDED_OVER: [(&str, &str); 3] = [
+    (PICKLE_DIRECTORY, "WEIR_PYFLINK_PICKLE_DIRECTORY"),
+    (HAS_SECRETS, "WEIR_PYFLINK_HAS_SECRETS"),
+    (ENVIRONMENT, "WEIR_PYFLINK_ENVIRONMENT"),
+];
 /// The limit of each Python process.
 const MEMORY: &str = "python.memory";
 /// How long a Python process may take to answer.
@@ -45,7 +53,9 @@ pub(super) fn job_file(path: &Path, given: &BTreeMap<String, String>) -> anyhow:
     command.args(["-c", LAUNCHER]).arg(path).arg(given.get(ARGUMENTS).map_or("", String::as_str));
     command.env("WEIR_PYFLINK_JOB_FILE", &written);
     command.env("WEIR_BINARY", std::env::current_exe().context("find this program")?);
-    command.env("WEIR_PYFLINK_PICKLE_DIRECTORY", given.get(PICKLE_DIRECTORY).map_or("", String::as_str));
+    for (key, variable) in HANDED_OVER {
+        command.env(variable, given.get(key).map_or("", String::as_str));
+    }
     if std::env::var_os("PYTHONHASHSEED").is_none() {
         // Sets are pickled in the order of their hashes, and the same program must give the same job.
         command.env("PYTHONHASHSEED", "0");
@@ -84,7 +94,8 @@ fn as_yaml(job: &Json) -> String {
 /// Declares the `python.` names as parameters, so that `-D` may give them, and applies those that are
 /// settings of functions.
 fn with_definitions(mut job: Json, given: &BTreeMap<String, String>) -> anyhow::Result<Json> {
-    for name in [EXECUTABLE, CLIENT_EXECUTABLE, ARGUMENTS, PICKLE_DIRECTORY, HAS_SECRETS, MEMORY, TIMEOUT] {
+    let read_here = [EXECUTABLE, CLIENT_EXECUTABLE, ARGUMENTS, MEMORY, TIMEOUT];
+    for name in read_here.into_iter().chain(HANDED_OVER.map(|(key, _)| key)) {
         job["parameters"][name] = json!("");
     }
     let has_secrets = given.get(HAS_SECRETS).map(|text| text.parse::<bool>()).transpose();

@@ -11,6 +11,7 @@ from typing import Any
 PARALLELISM = "parallelism.default"
 CHECKPOINT_INTERVAL = "execution.checkpointing.interval"
 RESTART_STRATEGY = "restart-strategy.type"
+ENVIRONMENT = "python.environment"
 HAS_SECRETS = "python.has-secrets"
 SAME_KEYS_AS = "python.same-keys-as"
 STATEMENT_UID = "python.statement-uid"

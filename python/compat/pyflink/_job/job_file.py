@@ -16,7 +16,7 @@ from typing import Any
 import cloudpickle
 
 from pyflink._job import config as keys
-from pyflink._job import uids
+from pyflink._job import environment, uids
 from pyflink._job.graph import Call, Graph, Node, Operator, Stream
 from pyflink._job.payloads import FACTORY, Payloads
 from pyflink._runtime import program
@@ -46,9 +46,14 @@ class Job:
 
 def text(jobs: Sequence[Job], pickle_directory: Path | None, is_local: bool) -> str:
     """One job file for all `jobs`. It has their secrets."""
-    payloads = Payloads(pickle_directory)
-    document = _document(jobs, _Lowering(jobs, payloads, is_local))
+    # The functions of a local job inherit the program's environment.
+    names = set() if is_local else environment.listed(job.config for job in jobs)
+    payloads = Payloads(pickle_directory, environment.carried(names, _has_secrets(jobs)))
+    lowering = _Lowering(jobs, payloads, is_local)
+    document = _document(jobs, lowering)
     payloads.check_size()
+    if not is_local:
+        environment.warn_of_unlisted(names, lowering.files, payloads.pickles)
     written = json.dumps(_literal(document), ensure_ascii=False, indent=1)
     # The file is read as YAML, which takes neither these characters nor the surrogates of `ensure_ascii`.
     return re.sub("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]", lambda found: f"\\u{ord(found[0]):04x}", written)
@@ -64,13 +69,17 @@ def _document(jobs: Sequence[Job], lowering: _Lowering) -> dict[str, Any]:
     name = " + ".join(dict.fromkeys(job.name for job in jobs)).encode()[:_NAME_BYTES_MAX].decode(errors="ignore")
     config = _shared_config(jobs)
     operators = lowering.operators()
-    if all(str(job.config.get(keys.HAS_SECRETS)).lower() == "false" for job in jobs):
+    if not _has_secrets(jobs):
         # The graph keeps its settings, since a later job of the program may have secrets.
         operators = deepcopy(operators)
         for operator in operators:
             for function in python_functions(operator):
                 function["has_secrets"] = False
     return {"name": name, "config": config, "operators": operators}
+
+
+def _has_secrets(jobs: Sequence[Job]) -> bool:
+    return any(str(job.config.get(keys.HAS_SECRETS)).lower() != "false" for job in jobs)
 
 
 def python_functions(operator: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -128,6 +137,8 @@ class _Lowering:
         self._payloads = payloads
         self._is_local = is_local
         self._own_modules = [] if is_local else _modules_beside_program()
+        # Those that its stages carry.
+        self.files: set[str] = set()
         self._jobs = {node: job for job in jobs for node in upstream_first(job.sinks)}
         self._readers: dict[Node, list[Stream]] = defaultdict(list)
         for node in self._jobs:
@@ -248,6 +259,7 @@ class _Lowering:
         files = [] if self._is_local else list(dict.fromkeys(graph.python_files + self._own_modules))
         if files:
             function["files"] = files
+            self.files.update(files)
         settings = {"kind": "python_process", "function": function, "schema": output.schema()}
         if uids.is_keyed(first):
             settings["key"] = [program.KEY]

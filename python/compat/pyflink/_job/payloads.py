@@ -8,6 +8,7 @@ import json
 import os
 import tempfile
 import zlib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -20,13 +21,17 @@ _INLINE_BYTES_MAX = 1 << 20
 _SMALL_BYTES_MAX = 64 << 10
 _INLINE = b"deflated "
 _IN_FILE = b"file "
+# A line of JSON with environment variables follows, and then the rest. They never go into a file, which is not sealed.
+_VARIABLES = b"variables "
 
 
 class Payloads:
     """Those of one job."""
 
-    def __init__(self, directory: Path | None) -> None:
+    def __init__(self, directory: Path | None, variables: Mapping[str, str]) -> None:
         self._directory = directory
+        self._variables = _VARIABLES + json.dumps(variables).encode() + b"\n" if variables else b""
+        self.pickles: list[bytes] = []
         # The bytes that each stage has in the job, and what it runs.
         self._sizes: list[tuple[int, str]] = []
 
@@ -36,6 +41,8 @@ class Payloads:
             payload = _IN_FILE + json.dumps(str(_written(pickled, self._directory))).encode()
         else:
             payload = _INLINE + zlib.compress(pickled)
+        payload = self._variables + payload
+        self.pickles.append(pickled)
         self._sizes.append((len(payload), outline))
         return base64.b64encode(payload).decode()
 
@@ -83,4 +90,8 @@ def create(payload: bytes, context: Any) -> Any:
     """Runs in the child of a worker."""
     from pyflink._runtime import stage
 
+    if payload.startswith(_VARIABLES):
+        variables, _, payload = payload.removeprefix(_VARIABLES).partition(b"\n")
+        # Modules read them as the pickle imports them.
+        os.environ.update(json.loads(variables))
     return stage.create(unpacked(payload), context)
