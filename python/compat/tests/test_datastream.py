@@ -364,6 +364,18 @@ class ProgramTest(WithDirectory):
         """)
         self.assertEqual(printed, ["42"])
 
+    def test_files_of_the_command_line_can_be_imported_and_travel(self):
+        (self.directory / "library").mkdir()
+        (self.directory / "library" / "limits.py").write_text("def is_high(amount):\n    return amount > 100\n")
+        source = "env.from_collection([1]).filter(limits.is_high)\nenv.execute()\n"
+        (self.directory / "job.py").write_text(f"import limits{PRELUDE}{source}")
+        launcher = (PACKAGES.parent.parent / "crates/cli/src/job_file/launch.py").read_text()
+        variables = {"WEIR_PYFLINK_JOB_FILE": "job.json", "WEIR_PYFLINK_FILES": "library/limits.py"}
+        command = [sys.executable, "-c", launcher, "job.py", ""]
+        subprocess.run(command, cwd=self.directory, env=os.environ | variables, check=True)
+        stage = json.loads((self.directory / "job.json").read_text())["operators"][-2]
+        self.assertEqual(stage["function"]["files"], [str(self.directory.resolve() / "library" / "limits.py")])
+
     def test_a_directory_without_init_travels_with_a_submitted_job(self):
         (self.directory / "parts").mkdir()
         (self.directory / "parts" / "words.py").write_text("def shout(word):\n    return word.upper()\n")

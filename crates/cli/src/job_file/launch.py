@@ -30,5 +30,14 @@ try:
     words = shlex.split(arguments)
 except ValueError as error:
     sys.exit(f"python.arguments cannot be split into words: {error}")
+if given := os.environ.get("WEIR_PYFLINK_FILES"):
+    # The program may import from these before it imports pyflink, and may change its directory.
+    files = [os.path.abspath(path.strip().removeprefix("file://")) for path in given.split(",") if path.strip()]
+    os.environ["WEIR_PYFLINK_FILES"] = ",".join(files)
+    roots = [
+        os.path.dirname(path) if path.endswith(".py") or os.path.exists(os.path.join(path, "__init__.py")) else path
+        for path in files
+    ]
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), *roots]))
 # Pickled functions name their file, and the job must not depend on the directory from which it is submitted.
 os.execv(sys.executable, [sys.executable, "--", os.path.abspath(program), *words])

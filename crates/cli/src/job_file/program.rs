@@ -20,11 +20,14 @@ const PICKLE_DIRECTORY: &str = "python.pickle-directory";
 const HAS_SECRETS: &str = "python.has-secrets";
 /// The names of the environment variables whose values the job carries to its functions.
 const ENVIRONMENT: &str = "python.environment";
+/// Modules, directories and archives that the program imports from, and that the job carries.
+const FILES: &str = "python.files";
 /// The keys that the program's `pyflink` reads, each with the variable that hands it over.
-const HANDED_OVER: [(&str, &str); 3] = [
+const HANDED_OVER: [(&str, &str); 4] = [
     (PICKLE_DIRECTORY, "WEIR_PYFLINK_PICKLE_DIRECTORY"),
     (HAS_SECRETS, "WEIR_PYFLINK_HAS_SECRETS"),
     (ENVIRONMENT, "WEIR_PYFLINK_ENVIRONMENT"),
+    (FILES, "WEIR_PYFLINK_FILES"),
 ];
 /// The limit of each Python process.
 const MEMORY: &str = "python.memory";

@@ -15,6 +15,7 @@ A job has the sinks that it is given and all that they read, so one graph can gi
 from __future__ import annotations
 
 import itertools
+import os
 from collections.abc import Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field, replace
@@ -244,7 +245,8 @@ class Graph:
         # Settings without effect, for their getters.
         self.remembered: dict[str, Any] = {}
         self.job_parameters: dict[str, str] = {}
-        self.python_files: list[str] = []
+        # `weir` hands over those of `-D python.files`.
+        self.python_files: list[str] = list(filter(None, os.environ.get("WEIR_PYFLINK_FILES", "").split(",")))
         self.python_executable: str | None = None
         self._exported: dict[str, Stream] = {}
 
