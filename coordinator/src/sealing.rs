@@ -1,5 +1,5 @@
-//! Seals the secrets that a graph carries as it enters the cluster (decision 0075). Nothing behind that door
-//! has them in the clear, and no sealed one gets in from outside.
+//! Seals the secrets that a graph carries as it enters the cluster (`docs/internals/design/security.md`).
+//! Nothing behind that door has them in the clear, and no sealed one gets in from outside.
 
 mod webhooks;
 

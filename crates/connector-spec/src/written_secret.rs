@@ -1,6 +1,6 @@
-//! Passwords and keys that a script writes out (decision 0075). The planner wraps each in a reference that
-//! *carries* it. The leader exchanges that for a *sealed* one before it keeps or shows anything. Connectors
-//! only see references.
+//! Passwords and keys that a script writes out (`docs/internals/design/security.md`). The planner wraps each
+//! in a reference that *carries* it. The leader exchanges that for a *sealed* one before it keeps or shows
+//! anything. Connectors only see references.
 //!
 //! Both are spelled as variables of Weir itself. So whatever takes `${env:NAME}` takes them, and a process
 //! that does not know them refuses them.

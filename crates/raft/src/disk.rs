@@ -6,7 +6,7 @@
 //! before the next one begins, and then a part of it was never written: the file is too short, or a sector of
 //! it is still zero. Such a record was never answered for, and is cut off. Any other wrong byte, zeros before
 //! a whole record and a missing file are damage to what was promised: the member does not start, and the
-//! error names the file. Why these files and not RocksDB: decision 24.
+//! error names the file. Why these files and not RocksDB: `docs/internals/design/cluster.md`.
 //!
 //! After an error nothing is written any more: the kernel may have dropped what a failed sync was to store,
 //! and a second one would report success.

@@ -1,5 +1,5 @@
 //! Lets gateways look into the jobs of this worker: their recent log, and samples of their rows
-//! (`docs/internals/decisions/0066-inspection.md`).
+//! (`docs/internals/design/gateway.md`).
 
 mod sample;
 mod tap;

@@ -3,7 +3,7 @@
 //! address.
 //!
 //! The sink only overwrites rows in a bounded table. Readers look at that table, so none of them can hold the
-//! job up (`docs/internals/decisions/0044-gateway.md`).
+//! job up (`docs/internals/design/gateway.md`).
 
 mod service;
 mod settings;

@@ -2,7 +2,7 @@
 //! both to the connectors of its worker, and serves them at the data address.
 //!
 //! Neither has state. Ids and replies are kept by the operators that [`weir_graph::push`] describes
-//! (`docs/internals/decisions/0106-push.md`).
+//! (`docs/internals/design/push.md`).
 
 mod body;
 mod replies;

@@ -1,5 +1,5 @@
 //! Restarts the regions that have lost a task, while the others run on. `recovery/regions.rs` says which, and
-//! decision 29 why output stays exact.
+//! `docs/internals/protocols/regions.md` why output stays exact.
 //!
 //! ```text
 //! failure -> stopping: the checkpoint is aborted, their tasks end, committed output is published, the pause

@@ -1,4 +1,5 @@
-//! Carries out the builds of a named job (decision 0104), beside the driver of its runs.
+//! Carries out the builds of a named job, beside the driver of its runs
+//! (`docs/internals/design/rebuilds.md`).
 
 mod check;
 mod choice;

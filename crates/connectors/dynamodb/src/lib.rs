@@ -1,4 +1,5 @@
-//! DynamoDB: `dynamodb_sink` keeps the last row of each key as an item (decision 0081).
+//! DynamoDB: `dynamodb_sink` keeps the last row of each key as an item
+//! (`docs/internals/design/keyed-sinks.md`).
 //!
 //! ```text
 //! options   settings, and SQL tables as settings

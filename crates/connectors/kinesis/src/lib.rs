@@ -1,4 +1,4 @@
-//! The source and the sink for Amazon Kinesis Data Streams. See decision 0080.
+//! The source and the sink for Amazon Kinesis Data Streams. See `docs/internals/design/kinesis.md`.
 
 mod aggregate;
 mod courier;

@@ -1,4 +1,4 @@
-//! The source `mqtt_source`, a subscriber of an MQTT 5 broker. See decision 0105.
+//! The source `mqtt_source`, a subscriber of an MQTT 5 broker. See `docs/internals/design/mqtt.md`.
 
 mod broker;
 mod filter;

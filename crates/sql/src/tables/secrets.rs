@@ -1,4 +1,5 @@
-//! Wraps the passwords and keys of a table in references, which the cluster seals (decision 0075).
+//! Wraps the passwords and keys of a table in references, which the cluster seals
+//! (`docs/internals/design/security.md`).
 
 use weir_connector_spec::check::is_secret;
 use weir_connector_spec::written_secret::{CARRIED, CURE, STARS, carried, hidden};
