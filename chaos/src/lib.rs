@@ -1,5 +1,5 @@
 //! The chaos suite: starts clusters of real processes, breaks them in every way that the machine allows, and
-//! judges what their jobs leave. `main.rs` is its command, `docs/internals/testing.md` its manual.
+//! judges what their jobs leave. `main.rs` is its command, `docs/internals/design/chaos.md` its manual.
 //!
 //! It knows what a user knows: commands, files, metrics, logs. Processes, jobs with known results and broken
 //! stores are those of `weir_tests`, which `make crash` uses too.

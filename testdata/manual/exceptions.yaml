@@ -184,7 +184,7 @@
 
 # No script and no job.
 - {page: docs/errors/bad-record-time.md, begins: event_time AS, fragment: a wrong column beside the right one}
-- {page: docs/internals/testing.md, begins: "about:", fragment: a scenario of make chaos}
+- {page: docs/internals/design/chaos.md, begins: "about:", fragment: a scenario of make chaos}
 - {page: docs/jobs/testing.md, begins: "job:", fragment: a file of weir test}
 - {page: docs/operating/lineage.md, begins: "lineage:", fragment: values of the Helm chart}
 - {page: docs/reference/flink-clients.md, begins: "# ~/.dbt", fragment: a profile of dbt}

@@ -4,7 +4,7 @@
 //!
 //! Sink and client share a queue of a few pages, so a client that does not read holds the job up. Rows are
 //! sent at once and never again: each attempt has a queue of its own, and each queue has one reader
-//! (`docs/internals/decisions/0035-results-of-queries.md`).
+//! (`docs/internals/design/sql.md`).
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -1,5 +1,6 @@
 //! Answers what SQL asks of a catalog that another system keeps, under the guards that hold for jobs
-//! (decision 0079). The leader does so for its clients, and a `weir sql` without a cluster for itself.
+//! (`docs/internals/design/catalogs.md`). The leader does so for its clients, and a `weir sql` without a
+//! cluster for itself.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! cluster starts such work here. It must not know what the work is.
 //!
 //! Threads end in an order that no seed decides, so a failure of the simulation could not be played again.
-//! There the work is a task like any other (`docs/internals/decisions/0019-simulation.md`).
+//! There the work is a task like any other (`docs/internals/design/simulation.md`).
 
 use std::cell::Cell;
 

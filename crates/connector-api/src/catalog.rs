@@ -1,4 +1,4 @@
-//! The contract of catalogs that another system keeps, which `CREATE CATALOG` names (decision 0079). A
+//! The contract of catalogs that another system keeps, which `CREATE CATALOG` names. A
 //! catalog only gives declarations: jobs read and write its tables with an ordinary connector.
 
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! What SQL asks of a catalog that another system keeps, as data (decision 0079). The planner asks, and a
+//! What SQL asks of a catalog that another system keeps, as data. The planner asks, and a
 //! process that may connect answers.
 
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@
 //! The wrapped operator holds no state between two steps, and knows nothing of corrections. It sees the rows
 //! of each key in the order of time, so results end equal to those of the sorted input.
 //!
-//! **Source**: docs/internals/decisions/0088-corrections.md.
+//! **Source**: docs/internals/design/corrections.md.
 
 mod difference;
 mod histories;

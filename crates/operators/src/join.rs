@@ -1,5 +1,5 @@
 //! Joins of two inputs without windows. Built by `create`. Why they are as they are:
-//! `docs/internals/decisions/0031-joins.md`.
+//! `docs/internals/design/joins.md`.
 //!
 //! ```text
 //! regular, interval, temporal   the three operators: which rows meet, and when they are forgotten

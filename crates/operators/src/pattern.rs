@@ -10,7 +10,7 @@
 //! results    measures of many matches at once
 //! early      provisional matches, from rows that are ahead of the watermark
 //! ```
-//! **Source**: ISO/IEC 19075-5 for what a match is; docs/internals/decisions/0033-patterns.md for how it is
+//! **Source**: ISO/IEC 19075-5 for what a match is; docs/internals/design/patterns.md for how it is
 //! found.
 
 mod early;

@@ -1,5 +1,5 @@
 //! `python_process`: runs a stage of a PyFlink program, and keeps its state. Built by `create`. It knows the
-//! stage only by its contract (decision 0109).
+//! stage only by its contract (`docs/internals/design/pyflink.md`).
 //!
 //! One request is under way at a time. It carries the state of its keys, and its result is applied whole. So
 //! at a barrier all state is here, and the stage is asked nothing. The large parts of a key are logs, which a

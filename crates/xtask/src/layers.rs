@@ -338,7 +338,7 @@ fn compare(metadata: &Value) -> Vec<String> {
             let uses = dependency["name"].as_str().unwrap_or_default();
             let is_dev = dependency["kind"].as_str() == Some("dev");
             let is_ours = uses == "weir" || uses.starts_with("weir-");
-            // The differential tests run what SQL has planned (decision 34).
+            // The differential tests run what SQL has planned.
             let runs_plans = name == "weir-sql"
                 && ["weir-connectors", "weir-operators", "weir-operator-api"].contains(&uses);
             let is_test_help = is_dev && (uses == "weir-testkit" || name == "weir-tests" || runs_plans);

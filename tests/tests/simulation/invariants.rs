@@ -16,7 +16,7 @@ use crate::golden::{KEYED, WHOLE};
 use crate::meter;
 use crate::world::{Host, World, world};
 
-/// See `docs/internals/testing.md`.
+/// See `docs/internals/design/simulation.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Invariant {
     ExactOutput,

@@ -1,7 +1,7 @@
 //! Coordinators, workers and a user in one thread, on a network (turmoil), a clock, an object store and a
 //! broker that are simulated. All of them fail, and the results must be exactly those of an undisturbed run.
-//! A run follows from its seed. `docs/internals/testing.md` says how to use it; `scripts/sim` sets the
-//! variables that are read here.
+//! A run follows from its seed. `docs/internals/design/simulation.md` says how to use it; `scripts/sim`
+//! sets the variables that are read here.
 
 #![allow(clippy::disallowed_methods, reason = "the clock is tokio's, which turmoil moves")]
 

@@ -1,5 +1,5 @@
 //! Inner joins of inputs that only append keep a row without an index, as long as few rows look for it.
-//! `create` puts this in front of `join` and `interval_join`. Why: `docs/internals/state.md`.
+//! `create` puts this in front of `join` and `interval_join`. Why: `docs/internals/design/joins.md`.
 //!
 //! A row of such a join never changes, so it can stay in the batch in which it came ([`blocks`]). A new
 //! batch meets the indexed rows of the other side, and then looks through its blocks ([`scan`]). A row is in

@@ -1,4 +1,4 @@
-//! Catalogs that other systems keep (decision 0079). Each statement first declares what it names there, and
+//! Catalogs that other systems keep. Each statement first declares what it names there, and
 //! is then planned like any other. Planning changes nothing outside: it notes changes, and answers later
 //! questions as if they were made. It must not know a type of catalog, nor who connects to it.
 //!

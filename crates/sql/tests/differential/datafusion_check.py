@@ -22,7 +22,8 @@ VIEWS = {
     "AND seq IN (SELECT MAX(seq) FROM arrivals WHERE tab = 2 GROUP BY k)",
 }
 TYPES = {"s": pa.string(), "is_deleted": pa.bool_()}
-# What DataFusion 55 computes wrongly (decision 34 has examples). For such a query only SQLite can fail the test.
+# What DataFusion 55 computes wrongly; docs/internals/design/testing.md has examples.
+# For such a query only SQLite can fail the test.
 KNOWN_WRONG = {
     "nulls in NOT IN, behind OR or correlated": r"NOT IN \(SELECT",
     "the key of USING is always the left one": r"(RIGHT|FULL) JOIN \w+ b USING",

@@ -1,6 +1,6 @@
 //! Random queries over random small tables, computed by Weir's planner and operators and by SQLite. Both must
 //! give the same rows. A seed decides the query, the rows and the timing. How it works, and what it leaves
-//! out: `docs/internals/decisions/0034-differential-tests.md`.
+//! out: `docs/internals/design/testing.md`.
 //!
 //! ```text
 //! WEIR_DIFFERENTIAL_SEEDS=10000 cargo test -p weir-sql --test differential     more seeds
