@@ -18,6 +18,8 @@ pub const PYTHON_PROCESS: &str = "python_process";
 pub const BROADCAST_INPUT: usize = 1;
 /// The column of an output that is its event time, if the first input has one.
 pub const TIME_COLUMN: &str = "_time";
+/// The column of a first input that counts its rows. Its hash spreads them over the subtasks.
+pub const TURN_COLUMN: &str = "_turn";
 
 /// What the versions of a key selector follow in the `outline` of a function.
 pub const KEY_VERSIONS: &str = "; key versions: ";

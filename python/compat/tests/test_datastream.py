@@ -19,7 +19,7 @@ from unittest import mock
 from pyflink import _missing
 from pyflink._job import payloads, running
 from pyflink.common import Configuration, Duration, SimpleStringSchema, Types, WatermarkStrategy
-from pyflink.datastream import KeyedProcessFunction, StreamExecutionEnvironment
+from pyflink.datastream import DataStream, KeyedProcessFunction, StreamExecutionEnvironment
 from pyflink.datastream.connectors import kafka
 from pyflink.datastream.formats import _big_numbers
 from pyflink.util.exceptions import JavaException
@@ -129,6 +129,24 @@ class JobFileTest(WithDirectory):
             self.assertEqual(payloads.create(payload, None), "secret 100")
         with self.assertRaisesRegex(JavaException, "in the clear"):
             self.job_that_reads_a_variable({"python.environment": "FRAUD_LIMIT", "python.has-secrets": "false"})
+
+    def test_rebalance_counts_the_rows_for_the_next_function_and_changes_no_uid(self):
+        def operators(spread, parallelism):
+            def build(env):
+                stream = spread(kafka_stream(env.set_parallelism(parallelism)).map(len))
+                for keeps in (bool, abs):
+                    stream.filter(keeps).key_by(str).process(Count())
+
+            with mock.patch("pyflink._job.config.warn_at_exit"):
+                return self.written(build)["operators"]
+
+        def with_turns(job):
+            return [each for each in job if {"name": "_turn", "type": "BIGINT"} in each.get("schema", ())]
+
+        dealt = operators(DataStream.rebalance, 2)
+        plain = operators(DataStream.forward, 2)
+        self.assertEqual([len(with_turns(job)) for job in (dealt, plain, operators(DataStream.shuffle, 1))], [2, 0, 0])
+        self.assertEqual(*([each["uid"] for each in job if "key" in each] for job in (dealt, plain)))
 
     def test_a_row_with_a_big_number_has_field_names(self):
         payment = Types.ROW_NAMED(["card", "amount"], [Types.STRING(), Types.BIG_DEC()])

@@ -19,6 +19,7 @@ from weir import _columns, _sql_types
 from weir._stage import StageContext, Step
 
 from pyflink._runtime import batches, keys, program, stage
+from pyflink._runtime.host import Cursor
 from pyflink.common.time import Instant, Time
 from pyflink.common.typeinfo import Types
 from pyflink.common.types import Row, RowKind
@@ -107,6 +108,15 @@ class Engine:
         while self.due_keys(is_event_time, until):
             results += self.fire(is_event_time, until)
         return results
+
+
+class TurnTest(unittest.TestCase):
+    def test_turns_go_on_from_batch_to_batch(self):
+        output = batches.Output(None, schema(None, has_turn=True), Cursor(), "the stream")
+        for turns in ([0, 1], [2, 3]):
+            output.emit("a")
+            output.emit("b")
+            self.assertEqual(output.take().column(program.TURN).to_pylist(), turns)
 
 
 class Scripted(functions.KeyedProcessFunction):

@@ -36,6 +36,18 @@ fn each_keyed_stage_has_its_own_exchange_and_a_second_input_is_broadcast() {
 }
 
 #[test]
+fn rows_with_turns_are_spread_over_a_stage_without_a_key() {
+    let mut dealing = stage("dealing", &[&watermark().uid], &[]);
+    let schema = Value::List(vec!["value BYTES".into(), "_turn BIGINT".into()]);
+    dealing.settings.insert("schema".to_owned(), schema);
+    let (slow, sink) = (stage("slow", &["dealing"], &[]), operator("out", "out", &["slow"], &[]));
+    let planned =
+        plan(&job(2, vec![source(), watermark(), dealing, slow, sink]), &FakeCatalog).expect("it is right");
+    let by_turn = Partitioning::Hash { columns: vec![1] };
+    assert_eq!(planned.edges.iter().filter(|edge| edge.partitioning == by_turn).count(), 1);
+}
+
+#[test]
 fn broadcast_has_one_sender_and_holds_the_watermark_only_with_event_time() {
     for (broadcast, is_timeless) in [(source().uid, true), (watermark().uid, false)] {
         let reader = stage("reader", &[&watermark().uid, &broadcast], &[]);

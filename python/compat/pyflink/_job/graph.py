@@ -106,9 +106,10 @@ class Stream:
     has_changes: bool = False
     # Whether it has that column only because a function may have given a row a kind, which must reach the next one.
     has_kinds: bool = False
-    # Whether it has `_key` and `_input`, which only the next `Call` reads.
+    # Whether it has `_key`, `_input` and `_turn`, which only the next `Call` reads.
     has_key: bool = False
     has_input: bool = False
+    has_turn: bool = False
     # Whether big numbers are pickled, so that the next function gets all their digits. See `for_engine`.
     is_exact: bool = False
 
@@ -124,6 +125,7 @@ class Stream:
             has_time=self.has_event_time,
             has_key=self.has_key,
             has_input=self.has_input,
+            has_turn=self.has_turn,
             has_change=self.has_changes or self.has_kinds,
         )
 
@@ -182,6 +184,11 @@ def helper(step: dict[str, Any], stream: Stream, type_info: TypeInformation | No
 def converted(stream: Stream, type_info: TypeInformation | None) -> Stream:
     """The same values in the columns of another type."""
     return helper(program.cast_step(type_info or Types.PICKLED_BYTE_ARRAY()), stream, type_info)
+
+
+def dealt(stream: Stream) -> Stream:
+    """The same values, which the engine spreads row by row. Without `_turn` it would deal whole batches, or none."""
+    return helper(program.deal_step(), stream, stream.type_info, has_turn=True)
 
 
 def for_engine(stream: Stream, type_info: TypeInformation | None = None) -> Stream:

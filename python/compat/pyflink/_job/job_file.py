@@ -181,11 +181,11 @@ class _Lowering:
             return False
         if uids.may_have_state(node) or node.starts_stage or before.ends_stage:
             return False
-        default = int(self._jobs[node].config.get(keys.PARALLELISM, 1))
         # `weir run -p` can change the default of a job file.
-        if not self._is_local and keys.PARALLELISM not in self._jobs[node].config:
-            return _parallelism(node) == _parallelism(before)
-        return (_parallelism(node) or default) == (_parallelism(before) or default)
+        given = self._jobs[node].config.get(keys.PARALLELISM, 1 if self._is_local else None)
+        default = None if given is None else int(given)
+        parallelism = _parallelism(node) or default
+        return parallelism == (_parallelism(before) or default) and (parallelism == 1 or not stream.has_turn)
 
     def operators(self) -> list[dict[str, Any]]:
         operators = []

@@ -236,7 +236,9 @@ def _way_to(node: Node) -> list[Node]:
     """The stateless steps between a node and the steps with state before it."""
     way = [node]
     for known in way:
-        way += {read.node: None for read in known.inputs if not may_have_state(read.node) and read.node not in way}
+        # `rebalance` changes no uid.
+        before = [read.node.inputs[0].node if read.node.kind == "deal" else read.node for read in known.inputs]
+        way += {step: None for step in before if not may_have_state(step) and step not in way}
     return way[1:]
 
 

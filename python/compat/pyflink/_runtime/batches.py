@@ -66,7 +66,9 @@ def read_times(rows: pa.RecordBatch, name: str) -> Iterable[int | None]:
 class Output:
     """One output of a stage. It copies each value as it is emitted, since functions go on changing theirs."""
 
-    def __init__(self, type_info: TypeInformation | None, schema: pa.Schema, cursor: Cursor, place: str) -> None:
+    def __init__(
+        self, type_info: TypeInformation | None, schema: pa.Schema, cursor: Cursor, place: str, subtask_index: int = 0
+    ) -> None:
         self._declared = type_info or Types.PICKLED_BYTE_ARRAY()
         self._schema = schema
         self._place = place
@@ -74,6 +76,8 @@ class Output:
         self._is_composite = isinstance(type_info, CompositeTypeInfo)
         self._values: list[Any] = []
         self._reserved: dict[str, list[Any]] = {name: [] for name in program.RESERVED if name in schema.names}
+        # Each subtask begins elsewhere, so that short streams are spread too.
+        self._turns = itertools.count(subtask_index << 48)
         self.emit = self._emitter(cursor)
 
     def _emitter(self, cursor: Cursor) -> Emit:
@@ -84,7 +88,7 @@ class Output:
         values = self._values
         if convert is None and not self._reserved:
             return values.append
-        times, keys, inputs, changes = map(self._reserved.get, program.RESERVED)
+        times, keys, inputs, changes, _ = map(self._reserved.get, program.RESERVED)
 
         def emit(value: Any) -> None:
             try:
@@ -116,6 +120,8 @@ class Output:
 
     def _reserved_column(self, field: pa.Field) -> pa.Array:
         values = self._reserved[field.name]
+        if field.name == program.TURN:
+            values = list(itertools.islice(self._turns, len(self._values)))
         if field.name != program.TIME:
             return pa.array(values, field.type)
         # A timer at the start or the end of time gives its results no time of their own.

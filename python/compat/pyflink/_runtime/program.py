@@ -25,7 +25,9 @@ KEY = "_key"
 INPUT = "_input"
 # The value of a `RowKind`.
 CHANGE = "_change"
-RESERVED = (TIME, KEY, INPUT, CHANGE)
+# Counts the rows. The engine spreads them over the subtasks of the next stage by its hash.
+TURN = "_turn"
+RESERVED = (TIME, KEY, INPUT, CHANGE, TURN)
 
 Step = dict[str, Any]
 
@@ -44,6 +46,7 @@ def columns(
     has_key: bool = False,
     has_input: bool = False,
     has_change: bool = False,
+    has_turn: bool = False,
 ) -> list[str]:
     """The schema of a stream in a job file. A stage fills those of the reserved columns that its output has."""
     fields = value_fields(type_info)
@@ -52,6 +55,7 @@ def columns(
             raise ValueError(f"Weir reserves the field name {name!r}. Give the field of {type_info} another name.")
     reserved = [
         (has_key, f"{KEY} BYTES"),
+        (has_turn, f"{TURN} BIGINT"),
         (has_input, f"{INPUT} TINYINT"),
         (has_change, f"{CHANGE} TINYINT"),
         (has_time, f"{TIME} TIMESTAMP(3)"),
@@ -127,6 +131,11 @@ def cast_step(type_info: TypeInformation) -> Step:
 def key_step(selector: Any, key_type: TypeInformation | None = None) -> Step:
     """Sets `_key`. Only `tag_step` may follow it."""
     return {"kind": "key", "function": selector, "type": key_type}
+
+
+def deal_step() -> Step:
+    """Passes the value on to an output that has `_turn`."""
+    return {"kind": "deal"}
 
 
 def tag_step(input_index: int, type_info: TypeInformation | None = None) -> Step:

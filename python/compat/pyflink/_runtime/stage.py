@@ -36,7 +36,7 @@ class FusedStage:
         self._broadcast_maps: dict[str, dict[Any, Any]] = {}
         self._closing = contextlib.ExitStack()
         main_schema, *side_schemas = context.schemas
-        main = batches.Output(settings["output_type"], main_schema, self._cursor, "the stream")
+        main = batches.Output(settings["output_type"], main_schema, self._cursor, "the stream", context.subtask_index)
         sides = [
             (position, tag.tag_id, batches.Output(tag.type_info, schema, self._cursor, f"the output {tag.tag_id!r}"))
             for (position, tag), schema in zip(settings["side_outputs"], side_schemas, strict=True)

@@ -242,6 +242,7 @@ _CREATORS: dict[str, Callable[[Step, Host], Calls]] = {
     "flat_map": lambda step, host: _flat_mapping(_method(step, "flat_map"), host),
     "process": _process,
     "key": _key,
+    "deal": lambda step, host: Calls(host.emit),
     "tag": _tag,
     "timestamp": _timestamp,
     "format": _format,

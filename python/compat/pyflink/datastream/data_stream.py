@@ -102,8 +102,14 @@ class DataStreamSink(_Step):
 @_unbuilt.lacks("Use `key_by`, which sends equal keys to one subtask.", "partition_custom")
 @_unbuilt.lacks("Write the stream to files, and read those in the next job.", "cache")
 class DataStream(_Step):
-    def __init__(self, env: StreamExecutionEnvironment, stream: Stream, node: Node | None = None) -> None:
-        """`node` is the step that `uid` and the like mean, if that is not the one with the output."""
+    def __init__(
+        self, env: StreamExecutionEnvironment, stream: Stream, node: Node | None = None, is_dealt: bool = False
+    ) -> None:
+        """`node` is the step that `uid` and the like mean, if that is not the one with the output.
+
+        With `is_dealt`, the rows are spread over the subtasks of the next function.
+        """
+        self._is_dealt = is_dealt
         self._env = env
         self._stream = stream
         self._node = node or stream.node
@@ -119,7 +125,7 @@ class DataStream(_Step):
 
     def _input(self) -> Stream:
         """What the next function reads."""
-        return self._stream
+        return graph.dealt(self._stream) if self._is_dealt else self._stream
 
     def _then(self, step: program.Step, output_type: TypeInformation | None) -> DataStream:
         return self._env._add_call(step, [self._input()], output_type)
@@ -154,7 +160,9 @@ class DataStream(_Step):
     def union(self, *streams: DataStream) -> DataStream:
         if not streams:
             return self
-        return DataStream(self._env, graph.union([self._stream, *(other._stream for other in streams)]))
+        parts = [self, *streams]
+        united = graph.union([part._stream for part in parts])
+        return DataStream(self._env, united, is_dealt=any(part._is_dealt for part in parts))
 
     def connect(self, ds: DataStream | BroadcastStream) -> Any:
         if isinstance(ds, BroadcastStream):
@@ -172,10 +180,12 @@ class DataStream(_Step):
         return BroadcastStream(self, [broadcast_state_descriptor, *others])
 
     def rebalance(self) -> DataStream:
-        """Weir spreads the rows by itself where the parallelism changes."""
-        return DataStream(self._env, self._stream, self._node)
+        return DataStream(self._env, self._stream, self._node, is_dealt=True)
 
-    shuffle = rescale = forward = rebalance
+    shuffle = rescale = rebalance
+
+    def forward(self) -> DataStream:
+        return DataStream(self._env, self._stream, self._node)
 
     def assign_timestamps_and_watermarks(self, watermark_strategy: WatermarkStrategy) -> DataStream:
         timed = self._stream
@@ -185,9 +195,10 @@ class DataStream(_Step):
                 raise TypeError(f"`with_timestamp_assigner` takes a TimestampAssigner, but got {assigner!r}.")
             timed = graph.helper(program.timestamp_step(assigner), timed, timed.type_info, has_event_time=True)
         elif not timed.has_event_time:
-            return DataStream(self._env, timed, self._node)
+            return DataStream(self._env, timed, self._node, self._is_dealt)
         # As in Flink, only a source follows each partition by itself.
-        return DataStream(self._env, self._env._watermarked(timed, watermark_strategy, is_of_source=False))
+        watermarked = self._env._watermarked(timed, watermark_strategy, is_of_source=False)
+        return DataStream(self._env, watermarked, is_dealt=self._is_dealt)
 
     def get_side_output(self, output_tag: OutputTag) -> DataStream:
         node = self._stream.node
@@ -290,6 +301,7 @@ class ConnectedStreams:
     def _then(self, step: program.Step, output_type: TypeInformation | None) -> DataStream:
         sides = [self.stream1, self.stream2]
         is_keyed = all(isinstance(side, KeyedStream) for side in sides)
+        is_dealt = not is_keyed and any(side._is_dealt for side in sides)
         tagged = []
         for index, side in enumerate(sides):
             # Each gets a key step of its own, because a tag can only follow that within a stage.
@@ -299,7 +311,7 @@ class ConnectedStreams:
                 assert isinstance(key_step, Call)
                 stream = graph.helper(key_step.step, stream, stream.type_info, has_key=True)
             tag = program.tag_step(index, stream.type_info)
-            tagged.append(graph.helper(tag, stream, None, has_key=is_keyed, has_input=True))
+            tagged.append(graph.helper(tag, stream, None, has_key=is_keyed, has_input=True, has_turn=is_dealt))
         return self.stream1._env._add_call(step, [graph.union(tagged)], output_type)
 
     def map(self, func: Any, output_type: TypeInformation | None = None) -> DataStream:

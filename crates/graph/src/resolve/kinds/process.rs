@@ -8,7 +8,7 @@ use weir_core::OutputTag;
 use super::{Context, TypedOperator};
 use crate::join::event_time_name;
 use crate::process::{Process, SECOND_INPUT};
-use crate::python_process::PythonProcess;
+use crate::python_process::{PythonProcess, TURN_COLUMN};
 
 impl Context<'_> {
     pub(super) fn process(&self, process: &Process) -> Option<TypedOperator> {
@@ -41,6 +41,10 @@ impl Context<'_> {
                 self.settings.problem("key", format!("'{}' must have the type BYTES", key.name()));
             }
         }
-        Some(TypedOperator::new(stage.output_schema(self.schema(), OutputTag::Main)))
+        let mut typed = TypedOperator::new(stage.output_schema(self.schema(), OutputTag::Main));
+        // Unlike a key, this gives the stage no state.
+        let is_dealt = stage.key.is_empty() && self.schema().index_of(TURN_COLUMN).is_ok();
+        typed.partition_by = is_dealt.then(|| vec![TURN_COLUMN.to_owned()]);
+        Some(typed)
     }
 }
