@@ -23,6 +23,7 @@ from operator import attrgetter, itemgetter
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 
+from pyflink._job import function_text
 from pyflink._job.graph import Call, Node, Operator, Statement, Stream
 from pyflink._runtime.pickling import dump_code
 from pyflink.util.exceptions import JavaException
@@ -281,7 +282,7 @@ def _described(value: Any, depth: int = 0) -> str:
 
 
 def key_version(node: Call) -> str:
-    """Changes with the key selectors of a keyed step. The letter keeps it from being read as a number."""
+    """Changes with the key selectors of a keyed step, and not with Python. The letter tells it from a number."""
     selectors = [step.step["function"] for step in _way_to(node) if isinstance(step, Call) and step.kind == "key"]
     return "v" + digest(str(sorted({_behaviour(selector) for selector in selectors})))
 
@@ -295,21 +296,17 @@ def _behaviour(value: Any, depth: int = 0) -> str:
     inner = partial(_behaviour, depth=depth + 1)
     if (items := _collection(value, inner)) is not None:
         return items
-    if isinstance(value, CodeType):
-        return f"{value.co_code!r}{value.co_names}{[inner(constant) for constant in value.co_consts]}"
-    parts: list[Any] = []
     if isinstance(value, FunctionType):
-        parts = [value.__code__, value.__defaults__, *map(value.__globals__.get, value.__code__.co_names)]
-        with suppress(ValueError):
-            parts += [cell.cell_contents for cell in value.__closure__ or ()]
-    elif isinstance(value, partial):
+        return function_text.of_function(value, inner)
+    parts: list[Any] = []
+    if isinstance(value, partial):
         parts = [value.func, value.args, value.keywords]
     elif isinstance(value, MethodType):
         parts = [value.__func__, value.__self__]
     elif depth == 0:
         # Other objects, such as loggers, differ from one run of the program to the next.
         parts = [getattr(type(value), "get_key", type(value).__call__), getattr(value, "__dict__", None)]
-    return ("" if isinstance(value, FunctionType) else _name(value)) + ",".join(map(inner, parts))
+    return _name(value) + ",".join(map(inner, parts))
 
 
 # What tells steps apart, beginning with what is least likely to be edited.
