@@ -18,6 +18,7 @@ from unittest import mock
 
 from pyflink import _missing
 from pyflink._job import payloads, running
+from pyflink._runtime import pickling
 from pyflink.common import Configuration, Duration, SimpleStringSchema, Types, WatermarkStrategy
 from pyflink.datastream import DataStream, KeyedProcessFunction, StreamExecutionEnvironment
 from pyflink.datastream.connectors import kafka
@@ -147,6 +148,21 @@ class JobFileTest(WithDirectory):
         plain = operators(DataStream.forward, 2)
         self.assertEqual([len(with_turns(job)) for job in (dealt, plain, operators(DataStream.shuffle, 1))], [2, 0, 0])
         self.assertEqual(*([each["uid"] for each in job if "key" in each] for job in (dealt, plain)))
+
+    def test_strings_in_another_charset_reach_kafka_as_bytes(self):
+        latin = SimpleStringSchema("ISO-8859-1")
+        properties = {"bootstrap.servers": "127.0.0.1:1"}
+
+        def build(env):
+            texts = env.add_source(kafka.FlinkKafkaConsumer("in", latin, properties))
+            texts.add_sink(kafka.FlinkKafkaProducer("out", latin, properties))
+
+        operators = self.written(build)["operators"]
+        (stage,) = (each for each in operators if "function" in each)
+        self.assertEqual([each["schema"][0]["type"] for each in (operators[0], stage)], ["BYTES", "BYTES"])
+        settings, _ = pickling.load_program(payloads.unpacked(base64.b64decode(stage["function"]["payload"])))
+        decode, encode = (step["function"] for step in settings["steps"])
+        self.assertEqual((decode(b"\x08\xc8"), encode("\x08\xc8\u20ac")), ("\x08\xc8", b"\x08\xc8?"))
 
     def test_a_row_with_a_big_number_has_field_names(self):
         payment = Types.ROW_NAMED(["card", "amount"], [Types.STRING(), Types.BIG_DEC()])
@@ -444,9 +460,12 @@ class ProgramTest(WithDirectory):
         (self.directory / "cities").write_bytes(b"K\xf6ln\nBonn\n")
         printed = self.output_of("""
             env.read_text_file("cities").print("default")
-            env.read_text_file("cities", "ISO-8859-1").print("named")
+            cities = env.read_text_file("cities", "ISO-8859-1")
+            cities.print("named")
+            cities.sink_to(FileSink.for_row_format("out", Encoder.simple_string_encoder("ISO-8859-1")).build())
             env.execute()
         """)
+        self.assertEqual(b"".join(part.read_bytes() for part in self.directory.glob("out/part-*")), b"K\xf6ln\nBonn\n")
         self.assertEqual(sorted(printed), ["default> Bonn", "default> K\ufffdln", "named> Bonn", "named> K\u00f6ln"])
 
     def test_big_numbers_keep_their_digits_in_csv(self):

@@ -15,6 +15,22 @@ class _Format:
     # The type of the values, and the settings of the connector. Users' own classes have neither.
     _type_info: TypeInformation | None = None
     _settings: dict[str, Any] | None = None
+    # Of strings that are not in UTF-8. The connector has their bytes, and a step in Python converts them.
+    _other_charset: str | None = None
+
+    def _set_strings(self, charset: str) -> None:
+        name = codecs.lookup(charset).name
+        if name in ("utf-16", "utf-32"):
+            # Java and Python assume opposite orders of bytes.
+            _unbuilt.refuse(f"charset {charset}", f"Name the order of the bytes, as in {charset}BE.")
+        self._other_charset = None if name in ("utf-8", "ascii") else charset
+        self._type_info = Types.PRIMITIVE_ARRAY(Types.BYTE()) if self._other_charset else Types.STRING()
+        self._settings = {"format": "raw"}
+
+    def _set_lines(self, charset: str) -> None:
+        if "\n".encode(charset) != b"\n":
+            _unbuilt.refuse(f"lines in the charset {charset}", "Use files in UTF-8.")
+        self._set_strings(charset)
 
     def _format_settings(self) -> dict[str, Any]:
         if self._settings is None:
@@ -32,20 +48,9 @@ class DeserializationSchema(_Format):
         pass
 
 
-def _is_utf8(charset: str) -> bool:
-    return codecs.lookup(charset).name in ("utf-8", "ascii")
-
-
-def _require_utf8(charset: str) -> None:
-    if not _is_utf8(charset):
-        _unbuilt.refuse(f"charset {charset}", "Use UTF-8, or ByteArraySchema and convert the bytes in `map`.")
-
-
 class SimpleStringSchema(SerializationSchema, DeserializationSchema):
     def __init__(self, charset: str = "UTF-8") -> None:
-        _require_utf8(charset)
-        self._type_info = Types.STRING()
-        self._settings = {"format": "raw"}
+        self._set_strings(charset)
 
 
 class ByteArraySchema(SerializationSchema, DeserializationSchema):
@@ -61,11 +66,12 @@ class RowFieldExtractorSchema(SerializationSchema):
         self._field_index = field_index
 
 
-class Encoder:
+class Encoder(_Format):
     @staticmethod
     def simple_string_encoder(charset_name: str = "UTF-8") -> Encoder:
-        _require_utf8(charset_name)
-        return Encoder()
+        encoder = Encoder()
+        encoder._set_lines(charset_name)
+        return encoder
 
 
 class BulkWriterFactory(_Format):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from typing import Any
 
 from pyflink import _unbuilt
@@ -43,6 +44,9 @@ class Source:
 
     def _decoded(self, stream: Stream) -> Stream:
         """The values of what `_read` gives. This follows the watermarks, which belong to the source."""
+        charset = self._format._other_charset if self._format else None
+        if charset is not None:
+            return graph.helper(program.map_step(lambda line: line.decode(charset, "replace")), stream, Types.STRING())
         if self._format is None or self._format._type_info is None or self._format._type_info == stream.type_info:
             return stream
         ignores_errors = self._format._format_settings().get("convert") == "flink_or_null"
@@ -74,9 +78,17 @@ def read_with(kind: str, settings: dict[str, Any], record_format: _Format, is_bo
     return Stream(node, read_type, has_event_time=has_time)
 
 
+def _encoded(text: str | None, charset: str) -> bytes | None:
+    """As in Java, a character that the charset lacks becomes a question mark."""
+    return None if text is None else str.encode(text, charset, "replace")
+
+
 def in_type_of(record_format: _Format, stream: Stream) -> Stream:
     """The stream with the columns that the format writes."""
     written_type = record_format._type_info or stream.type_info
+    if record_format._other_charset is not None:
+        encode = program.map_step(partial(_encoded, charset=record_format._other_charset))
+        return graph.helper(encode, stream, written_type)
     if written_type is not None and _big_numbers.are_in(written_type):
         return _big_numbers.spelled(stream, written_type)
     return graph.for_engine(stream, written_type)

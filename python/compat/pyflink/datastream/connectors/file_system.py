@@ -11,7 +11,7 @@ from pyflink import _unbuilt
 from pyflink._job import config, graph
 from pyflink._job.graph import Node, Operator, Stream
 from pyflink._runtime import program
-from pyflink.common.serialization import BulkWriterFactory, Encoder, _Format, _is_utf8
+from pyflink.common.serialization import BulkWriterFactory, Encoder, _Format
 from pyflink.common.typeinfo import CompositeTypeInfo, Types
 from pyflink.datastream.connectors.base import Sink, Source, in_type_of, read_with
 
@@ -24,18 +24,10 @@ def _address(path: str) -> str:
 
 
 class StreamFormat(_Format):
-    # Weir reads such lines as bytes, and a step in Python decodes them.
-    _other_charset: str | None = None
-
     @staticmethod
     def text_line_format(charset_name: str = "UTF-8") -> StreamFormat:
-        if "\n".encode(charset_name) != b"\n":
-            _unbuilt.refuse(f"charset {charset_name}", "Convert the files to UTF-8.")
         lines = StreamFormat()
-        lines._type_info = Types.STRING()
-        if not _is_utf8(charset_name):
-            lines._type_info = Types.PRIMITIVE_ARRAY(Types.BYTE())
-            lines._other_charset = charset_name
+        lines._set_lines(charset_name)
         lines._settings = {"format": "raw", "max_line_bytes": _LINE_BYTES_MAX}
         return lines
 
@@ -78,12 +70,6 @@ class FileSource(Source):
         # As in Flink, one subtask reads a file whole, so its lines keep their order.
         settings = {"path": self._paths, "recursive": True, "split_bytes": 2**50, **self._watch}
         return read_with("file_source", settings, self._format, is_bounded=not self._watch)
-
-    def _decoded(self, stream: Stream) -> Stream:
-        charset = getattr(self._format, "_other_charset", None)
-        if charset is None:
-            return super()._decoded(stream)
-        return graph.helper(program.map_step(lambda line: line.decode(charset, "replace")), stream, Types.STRING())
 
 
 class FileSourceBuilder:
@@ -179,14 +165,14 @@ class OutputFileConfig:
 
 
 class FileSink(Sink):
-    def __init__(self, base_path: str, bulk_format: BulkWriterFactory | None) -> None:
+    def __init__(self, base_path: str, record_format: BulkWriterFactory | Encoder) -> None:
         self._path = _address(base_path)
-        self._bulk_format = bulk_format
+        self._format = record_format
         self._rolling: dict[str, Any] = {}
 
     @staticmethod
     def for_row_format(base_path: str, encoder: Encoder) -> FileSinkBuilder:
-        return FileSinkBuilder(FileSink(base_path, None))
+        return FileSinkBuilder(FileSink(base_path, encoder))
 
     @staticmethod
     def for_bulk_format(base_path: str, writer_factory: BulkWriterFactory) -> FileSinkBuilder:
@@ -195,11 +181,11 @@ class FileSink(Sink):
     def _write(self, stream: Stream) -> Node:
         # The slash keeps a path with an extension from naming a single file.
         settings = {"path": self._path.rstrip("/") + "/", "format": "raw", **self._rolling}
-        if self._bulk_format is not None:
-            settings |= self._bulk_format._format_settings()
-            stream = in_type_of(self._bulk_format, stream)
+        if not isinstance(self._format, Encoder):
+            settings |= self._format._format_settings()
         elif stream.type_info != Types.STRING():
             stream = _lines(stream)
+        stream = in_type_of(self._format, stream)
         return Operator("file_sink", [graph.values_only(stream)], settings=settings)
 
 

@@ -266,6 +266,8 @@ class KafkaSink(Sink):
             settings |= value._format_settings()
         beside_value = []
         if key is not None:
+            if key._other_charset != value._other_charset:
+                _unbuilt.refuse("keys in another charset than the values", "Give both schemas the same charset.")
             columns.append(f"{quoted(_key_column(key, names))} AS {program.KEY}")
             beside_value.append(program.KEY)
             settings["key"] = [program.KEY]
