@@ -95,6 +95,16 @@ class TableTest(unittest.TestCase):
         self.assertEqual(self.written("second.json"), [("b", 7)])
         self.assertEqual(self.tables.list_tables(), ["large"])
 
+    def test_a_batch_gives_only_final_rows(self):
+        # The sums of a key change after the first mini-batch.
+        self.tables.execute_sql(
+            """CREATE TABLE slow (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '20',
+                'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '6')"""
+        )
+        sums = self.tables.from_path("slow").group_by((col("n") % 2).alias("odd")).select(col("odd"), col("n").sum)
+        with sums.execute().collect() as rows:
+            self.assertCountEqual(rows, [Row(0, 12), Row(1, 9)])
+
     def test_elements_come_back_as_they_were(self):
         self.tables.get_config().set_local_timezone("GMT+05:30")
         day = datetime.date(2025, 1, 2)
@@ -426,6 +436,11 @@ class StreamTest(unittest.TestCase):
         own, foreign = other.from_data_stream(self.payments), self.tables.from_data_stream(self.payments)
         for use in (own.union_all, other.to_data_stream, lambda table: other.create_temporary_view("v", table)):
             self.assertRaisesRegex(TableException, "belongs to another table environment", use, foreign)
+
+    def test_the_aggregate_of_a_batch_is_a_stream_without_changes(self):
+        tables = StreamTableEnvironment.create(self.streams, EnvironmentSettings.in_batch_mode())
+        totals = tables.from_data_stream(self.payments).group_by(col("card")).select(col("amount").sum)
+        self.assertFalse(tables.to_data_stream(totals)._stream.has_changes)
 
     def test_an_updating_table_gives_its_changes(self):
         self.tables.get_config().set("table.exec.mini-batch.enabled", "false")

@@ -240,6 +240,14 @@ def expose_event_time(job: Mapping[str, Any], result: dict[str, Any]) -> None:
         result["event_time"] = TIME
 
 
+def end_batch_with_final_rows(job: Mapping[str, Any], result: dict[str, Any]) -> None:
+    """Changes the plan of a query as the planner does that of an INSERT: a batch gives no updates."""
+    if job["is_batch"] and job["is_bounded"] and result["is_updating"]:
+        uid = "query-result-final_rows"
+        job["operators"].append({"uid": uid, "kind": "final_rows", "inputs": [result["uid"]]})
+        result.update(uid=uid, is_updating=False, event_time=None)
+
+
 def result_stream(nodes: Mapping[str, Node], result: Mapping[str, Any], has_names: bool) -> Stream:
     """The result of a query, as a stream of rows."""
     own = [column["name"] for column in result["columns"]]

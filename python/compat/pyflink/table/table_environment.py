@@ -141,7 +141,8 @@ class TableEnvironment:
         self._graph.config.update(config)
         self._graph.table_configurations.append(self._config.get_configuration())
 
-    def _start_query(self, job: Mapping[str, Any], result: Mapping[str, Any]) -> TableResult:
+    def _start_query(self, job: Mapping[str, Any], result: dict[str, Any]) -> TableResult:
+        _streams.end_batch_with_final_rows(job, result)
         nodes = _streams.add_job(self._graph, job, self._stream_tables)
         # Collected rows have no field names on Flink, which shows when a program prints them.
         rows = _streams.result_stream(nodes, result, has_names=False)
@@ -160,7 +161,7 @@ class TableEnvironment:
         columns = result["columns"]
         schema = TableSchema([column["name"] for column in columns], [column["type"] for column in columns])
         text_width = int(self._settings().get("table.display.max-column-width", 0))
-        return TableResult(schema, decoded(), client, job["is_batch"], text_width)
+        return TableResult(schema, decoded(), client, job["is_batch"] and not result["is_updating"], text_width)
 
     def _attach(self, statement: str) -> None:
         job = self._session.run(statement)[-1]["job"]
@@ -336,6 +337,7 @@ class StreamTableEnvironment(TableEnvironment):
         step = self._session.run(table._query_in(self))[-1]
         if step["result"]["event_time"] is None:
             step = self._planned_with_event_time(table) or step
+        _streams.end_batch_with_final_rows(step["job"], step["result"])
         self._configure_graph(step["job"])
         nodes = _streams.add_job(self._graph, step["job"], self._stream_tables)
         return _streams.result_stream(nodes, step["result"], has_names=True)
