@@ -22,7 +22,7 @@ from pyflink._runtime import pickling
 from pyflink.common import Configuration, Duration, SimpleStringSchema, Types, WatermarkStrategy
 from pyflink.datastream import DataStream, KeyedProcessFunction, StreamExecutionEnvironment
 from pyflink.datastream.connectors import kafka
-from pyflink.datastream.formats import _big_numbers
+from pyflink.datastream.formats import _big_numbers, csv
 from pyflink.util.exceptions import JavaException
 
 PACKAGES = Path(__file__).resolve().parent.parent
@@ -163,6 +163,15 @@ class JobFileTest(WithDirectory):
         settings, _ = pickling.load_program(payloads.unpacked(base64.b64decode(stage["function"]["payload"])))
         decode, encode = (step["function"] for step in settings["steps"])
         self.assertEqual((decode(b"\x08\xc8"), encode("\x08\xc8\u20ac")), ("\x08\xc8", b"\x08\xc8?"))
+
+    def test_only_a_strict_header_names_the_columns_of_csv(self):
+        def skips(builder):
+            return "skips_header" in csv.CsvReaderFormat.for_schema(builder.build())._format_settings()
+
+        builder = csv.CsvSchema.builder().add_string_column("card")
+        self.assertFalse(skips(builder))
+        self.assertTrue(skips(builder.set_use_header()))
+        self.assertFalse(skips(builder.set_strict_headers()))
 
     def test_a_row_with_a_big_number_has_field_names(self):
         payment = Types.ROW_NAMED(["card", "amount"], [Types.STRING(), Types.BIG_DEC()])

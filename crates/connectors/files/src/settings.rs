@@ -71,6 +71,8 @@ pub enum Format {
         has_header: bool,
         /// Whether a header may have only the declared columns. SQL sets it for `*` over a sampled path.
         refuses_other_columns: bool,
+        /// Whether the header is only skipped, and columns go by position. PyFlink's `CsvSchema` sets it.
+        skips_header: bool,
         /// How to read it.
         options: csv::CsvOptions,
     },
@@ -432,7 +434,9 @@ fn read_format(
                 settings.problem("comments", "needs 'header: false': a header cannot follow comments");
             }
             let refuses_other_columns = settings.internal("refuses_other_columns").is_some();
-            Some(Format::Csv { has_header: has_header.unwrap_or(true), refuses_other_columns, options })
+            let skips_header = settings.internal("skips_header").is_some();
+            let has_header = has_header.unwrap_or(true);
+            Some(Format::Csv { has_header, refuses_other_columns, skips_header, options })
         }
         Some(word) => {
             for field in csv::SYNTAX_FIELDS.into_iter().chain(["header", "null", "quoted_newlines"]) {

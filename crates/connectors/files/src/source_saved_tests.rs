@@ -192,6 +192,14 @@ fn decimal_mark_is_that_of_all_numbers_in_the_file() {
 }
 
 #[test]
+fn header_that_is_only_skipped_leaves_the_columns_in_their_places() {
+    for header in ["Truck,Name,When,km/h\n", "speed,driver,event_time,truck_id\n"] {
+        let text = format!("{header}1,Ann,,\n");
+        assert_eq!(outcome("a.csv", &text, &[("skips_header", true.into())]), ["1,Ann,,"], "{header}");
+    }
+}
+
+#[test]
 fn rows_that_a_spreadsheet_may_have_added_are_kept_with_a_warning() {
     let text = format!("{HEADER}1,Ann,,\n,,,\r\n,,,\n");
     assert_eq!(outcome("a.csv", &text, &[]), ["1,Ann,,", ",,,", ",,,"]);

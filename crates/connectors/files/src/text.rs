@@ -6,7 +6,7 @@ use arrow_select::filter::filter_record_batch;
 use weir_connector_api::equal_items::{EqualItems, reason_with_place, with_place};
 use weir_connector_api::{BadRecord, OperatorError, Result};
 use weir_core::{ProvenanceBuilder, SourceRecord};
-use weir_formats::csv::{blank_lines, ends_with_totals};
+use weir_formats::csv::{CsvOptions, blank_lines, ends_with_totals};
 use weir_formats::json::values::before_value;
 use weir_formats::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, DecodePosition, DecodedArray, too_long};
 
@@ -61,6 +61,8 @@ pub struct TextSplit {
     framing: Framing,
     line_bytes_max: usize,
     expects_header: bool,
+    /// How to find the end of a CSV header whose names do not count.
+    skipped_header: Option<CsvOptions>,
     /// Offset after the title above the header.
     title_end: u64,
     /// The first records of a CSV file, until the decoder has seen them.
@@ -126,6 +128,10 @@ impl TextSplit {
             framing,
             line_bytes_max: settings.line_bytes_max,
             expects_header: settings.format.has_header(),
+            skipped_header: match &settings.format {
+                Format::Csv { skips_header: true, options, .. } => Some(options.clone()),
+                _ => None,
+            },
             title_end: 0,
             sample: None,
             warns_of_empty_rows: settings.layout.warns_of_empty_rows,
@@ -427,6 +433,10 @@ impl TextSplit {
         let SplitDecoder::Csv(decoder) = &mut self.decoder else { return Ok(()) };
         let wrong =
             |reason: String| OperatorError::user("file-header", format!("'{}': {reason}", self.piece.path));
+        let mut header_end = |text: &[u8]| match &self.skipped_header {
+            Some(options) => Ok(options.record_end(text).unwrap_or(text.len())),
+            None => decoder.set_header(text),
+        };
         if let Some(front) = self.block.header.take() {
             let mark = if front.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
             let mark = mark.max(self.title_end as usize);
@@ -435,7 +445,7 @@ impl TextSplit {
                 // The beginning of the file is blank, so the header is in this split.
                 return self.read_header();
             }
-            let end = mark + blank + decoder.set_header(&front[mark + blank..]).map_err(wrong)?;
+            let end = mark + blank + header_end(&front[mark + blank..]).map_err(wrong)?;
             // If many lines are blank, the split starts before the header.
             let left = (end as u64).saturating_sub(self.block.offset);
             self.in_block.at = self.in_block.at.max(left.min(self.block.bytes.len() as u64) as usize);
@@ -450,7 +460,7 @@ impl TextSplit {
             if self.in_block.at == self.block.bytes.len() && self.block.oversized.is_none() {
                 return Ok(());
             }
-            self.in_block.at += decoder.set_header(&self.block.bytes[self.in_block.at..]).map_err(wrong)?;
+            self.in_block.at += header_end(&self.block.bytes[self.in_block.at..]).map_err(wrong)?;
             self.in_block.lines += 1;
         }
         self.expects_header = false;

@@ -77,7 +77,8 @@ impl CsvOptions {
         }
     }
 
-    pub(super) fn record_end(&self, bytes: &[u8]) -> Option<usize> {
+    /// Where the first record of `bytes` ends, if it is whole.
+    pub fn record_end(&self, bytes: &[u8]) -> Option<usize> {
         if self.quoted_newlines {
             self.syntax.record_end(bytes)
         } else {

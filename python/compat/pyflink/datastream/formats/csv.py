@@ -83,7 +83,8 @@ class CsvRowSerializationSchema(SerializationSchema):
 
 
 class CsvSchema:
-    def __init__(self, columns: dict[str, TypeInformation], settings: dict[str, Any]) -> None:
+    def __init__(self, columns: dict[str, TypeInformation], settings: dict[str, Any], is_strict: bool) -> None:
+        self._is_strict = is_strict
         self._columns = columns
         self._settings = settings
 
@@ -111,6 +112,7 @@ class CsvSchemaBuilder(_Builder):
     def __init__(self) -> None:
         super().__init__()
         self._columns: dict[str, TypeInformation] = {}
+        self._is_strict = False
 
     def _add(self, name: str, type_info: TypeInformation) -> CsvSchemaBuilder:
         self._columns[name] = type_info
@@ -141,7 +143,8 @@ class CsvSchemaBuilder(_Builder):
         return self._set("header", use)
 
     def set_strict_headers(self, strict: bool = True) -> CsvSchemaBuilder:
-        """Weir always finds the columns by the names in a header."""
+        """A strict header must have the names of the columns. Weir takes them in any order."""
+        self._is_strict = strict
         return self
 
     def disable_escape_char(self) -> CsvSchemaBuilder:
@@ -172,7 +175,7 @@ class CsvSchemaBuilder(_Builder):
         return len(self._columns)
 
     def build(self) -> CsvSchema:
-        return CsvSchema(dict(self._columns), dict(self._settings))
+        return CsvSchema(dict(self._columns), dict(self._settings), self._is_strict)
 
 
 def _field_type(data_type: Any) -> TypeInformation:
@@ -186,7 +189,8 @@ def _field_type(data_type: Any) -> TypeInformation:
 class CsvReaderFormat(StreamFormat):
     @staticmethod
     def for_schema(schema: CsvSchema) -> CsvReaderFormat:
-        return schema._fill(CsvReaderFormat(), convert="flink")
+        is_skipped = schema._settings.get("header") and not schema._is_strict
+        return schema._fill(CsvReaderFormat(), convert="flink", **({"skips_header": True} if is_skipped else {}))
 
 
 class CsvBulkWriters:
