@@ -55,9 +55,12 @@ class PyFlink(unittest.TestCase):
         own = "import weir\nfrom pyflink.table.udf import SEVEN\nf = weir.udf(lambda: SEVEN)"
         self.assertEqual(load(own, installed)(), 7)
 
-    def test_other_parts_of_pyflink_are_refused(self):
-        for code in ["import pyflink.datastream", "from pyflink.table import Schema"]:
-            self.assertRaisesRegex(_bundle.Refused, "udf, udtf and udaf of PyFlink", load, code)
+    def test_other_parts_of_pyflink_import_and_fail_at_their_use(self):
+        head = HEAD + "import pyflink.datastream.state\nfrom pyflink.table.expressions import col\n"
+        head += "from pyflink.table import Schema\nclass Own(pyflink.datastream.MapFunction): ...\n"
+        self.assertEqual(load(head + "f = udf(abs, 'INT', 'INT')")(-1), 1)
+        for use, name in [("col('a')", "expressions.col"), ("Schema.new_builder()", "table.Schema")]:
+            self.assertRaisesRegex(_bundle.Refused, f"udf, udtf and udaf of PyFlink.*{name}", load, head + use)
 
     def test_table_aggregates_import_and_fail_at_their_use(self):
         head = "from pyflink.table import TableAggregateFunction as Base\nfrom pyflink.table.udf import udf, udtaf\n"

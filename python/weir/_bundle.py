@@ -120,9 +120,7 @@ def load(name: str) -> Function[..., Any]:
         if isinstance(error, ModuleNotFoundError) and f"{module_name}.".startswith(f"{error.name}."):
             raise Refused(f"there is no module '{module_name}': name its file or directory in python.files") from None
         reason = f"importing '{module_name}' with {sys.executable} raised {explain(error)}"
-        if isinstance(error, ImportError) and (error.name or "").startswith("pyflink."):
-            reason += "\nWeir runs the udf, udtf and udaf of PyFlink: move other code to a file of its own"
-        elif isinstance(error, ModuleNotFoundError):
+        if isinstance(error, ModuleNotFoundError):
             reason += "\nName a module of your own in python.files, or install a library for this interpreter"
         raise Refused(reason) from None
     function = getattr(module, attribute, None)

@@ -26,7 +26,7 @@ class SqlType:
     names: tuple[str, ...] = ()
     # The class whose instances stand for a row, if it was read from one.
     row_class: Callable[..., Any] | None = None
-    # Of an instant that is returned: the zone of a `datetime` that has none, unless that is UTC.
+    # Of an instant, unless that is UTC: the zone in which it is read, and that of a result without one.
     zone: str | None = None
 
     def in_zone(self, zone: str | None) -> SqlType:
@@ -84,7 +84,7 @@ def parse(text: str) -> SqlType:
     """Reads a name like `ARRAY<DECIMAL(10, 2)>`."""
     if not isinstance(text, str):
         raise TypeError(f"expected the name of a SQL type, like 'BIGINT', and not {text!r}")
-    parser = _Parser(text)
+    parser = _Parser(str(text))
     found = parser.read(0)
     if parser.words:
         raise parser.wrong(f"unexpected '{parser.words[-1]}'")

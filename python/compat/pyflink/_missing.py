@@ -145,8 +145,6 @@ LACKED = {
     ),
     "datastream.window": (_INTERNAL, "Min WindowOperationDescriptor long_to_int_with_bit_mixing mod_inverse"),
     "table.catalog": ("Use CREATE MODEL in `execute_sql`.", "CatalogModel"),
-    "table.expression": (_IN_QUERY, "JsonOnNull TimePointUnit"),
-    "table.expressions": (_IN_QUERY, "lag lead map_from_arrays object_of"),
     "table.table": (_IN_QUERY, "AggregatedTable FlatAggregateTable"),
     "table.types": (
         "Make the type with DataTypes.",
