@@ -178,10 +178,12 @@ impl<'a> Emitter<'a> {
         // Processing time is read where its value is needed.
         let is_later =
             |value: &Scalar| value.as_column().is_some_and(|name| !input.values.contains_key(name));
+        let due = items.iter().filter(|(name, value)| step.needed.contains(name) && !is_later(value));
+        let due = Vec::from_iter(due);
         let (mut names, mut values) = (Vec::new(), Vec::new());
-        for item in items.iter().filter(|(name, value)| step.needed.contains(name) && !is_later(value)) {
+        for item in due {
             names.push(item.0.clone());
-            values.push(self.projected_value(step, item, &input)?);
+            values.push(self.projected_value(step, item, &mut input)?);
         }
         let values = self.express(&mut input, &values);
         input.values.retain(|name, _| name.starts_with(LATE));

@@ -28,11 +28,6 @@ pub(super) fn window_columns() -> BTreeSet<String> {
     WINDOW_COLUMNS.map(str::to_owned).into()
 }
 
-/// The name under which a stream has the instant of a session's end, until the next projection.
-fn instant_name(end: &str) -> String {
-    format!("$instant_of_{end}")
-}
-
 pub(super) fn lifetime(ttl_us: Option<i64>) -> Value {
     ttl_us.map_or(Value::Null, duration)
 }
@@ -69,8 +64,14 @@ impl Emitter<'_> {
         for (name, column) in windowing.bounds.iter().zip(WINDOW_COLUMNS) {
             output.values.insert(name.clone(), scalar::wall_time(time_column(column), self.plan.zone));
         }
-        output.values.insert(instant_name(&windowing.bounds[1]), time_column(WINDOW_COLUMNS[1]));
         self.set_zone(output);
+    }
+
+    /// The column of instants of which this value is the wall time, if it is one that is still due.
+    fn instant_behind(&self, wall: &Scalar) -> Option<Scalar> {
+        let instant = time_column(wall.columns().first()?);
+        let is_its_wall_time = scalar::wall_time(instant.clone(), self.plan.zone).pieces == wall.pieces;
+        (is_its_wall_time && wall.as_column().is_none()).then_some(instant)
     }
 
     /// The value of an item of a projection. The `window_time` of a session is computed from the instant of
@@ -79,15 +80,18 @@ impl Emitter<'_> {
         &self,
         step: Step<'_>,
         (name, value): &(String, Scalar),
-        input: &Stream,
+        input: &mut Stream,
     ) -> Result<Scalar> {
         let is_window_time = matches!(step.node.facts.times.get(name), Some(Time::FromZone(_)));
-        let instant = value.columns().first().map(|end| instant_name(end));
-        let instant = instant.filter(|instant| is_window_time && input.values.contains_key(instant));
+        let wall_end = value.columns().first().and_then(|end| input.values.get(*end));
+        let instant = wall_end.filter(|_| is_window_time).and_then(|end| self.instant_behind(end));
         let (Some(instant), SqlType::TimestampLtz(digits)) = (instant, &value.sql_type) else {
             return Ok(value.clone());
         };
-        let end = Scalar { sql_type: SqlType::Timestamp(3), ..time_column(&instant) };
+        // The projection drops this value again, so no operator with state sees it.
+        let hidden = format!("$end_of_{name}");
+        let end = Scalar { sql_type: SqlType::Timestamp(3), ..time_column(&hidden) };
+        input.values.insert(hidden, instant);
         let time = self.plan.window_time(&end, &SqlType::Timestamp(*digits))?;
         Ok(Scalar { pieces: time.pieces, ..value.clone() })
     }
