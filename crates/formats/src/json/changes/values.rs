@@ -32,7 +32,8 @@ const NO_UNIT: &str = "the event does not name the unit of this number, and mill
 const MAYBE_SECONDS: &str = "the event does not name the unit of this number, and it may count seconds: \
                              declare a BIGINT, and convert it with TO_TIMESTAMP_LTZ(n, 0); in a job file, \
                              with to_timestamp_seconds(n). If it counts milliseconds, set 'time_unit' (in \
-                             SQL: the format's 'time-unit') to millis";
+                             SQL: the format's 'time-unit') to millis. If it spells a date, declare a \
+                             STRING, and convert it with TO_TIMESTAMP or to_timestamp";
 const NO_SCALE: &str = "the event has this decimal as bytes, and does not name its scale: let the events \
                         have their schema (value.converter.schemas.enable=true), or give Debezium \
                         decimal.handling.mode=string";
