@@ -21,6 +21,8 @@ pub struct Decoder<'a> {
     is_strict: bool,
     /// The indexes of the booleans that come as numbers.
     flags: Vec<usize>,
+    /// The indexes of the texts that must be ASCII.
+    ascii: Vec<usize>,
     target_key: Option<Vec<String>>,
 }
 
@@ -77,13 +79,16 @@ impl<'a> Decoder<'a> {
         }
         let Address { zero_dates, is_strict, .. } = *address;
         let target_key = address.target_key.clone();
-        Ok(Decoder { rows, fields, target, zero_dates, dates, is_strict, flags, target_key })
+        let ascii = (0..fields.len()).filter(|index| target.columns[*index].is_ascii()).collect();
+        Ok(Decoder { rows, fields, target, zero_dates, dates, is_strict, flags, ascii, target_key })
     }
 
     /// Adds a row, or returns it if it does not fit the fields.
     ///
     /// **Errors**: it does not fit, and the types are strict.
-    pub fn push(&mut self, (mut row, invalid): CheckedRow) -> Result<Option<Box<BadRecord>>> {
+    pub fn push(&mut self, (mut row, mut invalid): CheckedRow) -> Result<Option<Box<BadRecord>>> {
+        let is_beyond_ascii = |index: &usize| row[*index].as_ref().is_some_and(|text| !text.is_ascii());
+        invalid.extend(self.ascii.iter().copied().filter(is_beyond_ascii));
         for &index in &self.flags {
             match &mut row[index] {
                 Some(text) if text == "0" => "f".clone_into(text),
@@ -101,7 +106,10 @@ impl<'a> Decoder<'a> {
             }
         }
         let pushed = match invalid.first() {
-            Some(&index) => Err(format!("column '{}' is not valid UTF-8", self.fields[index].name())),
+            Some(&index) => {
+                let character_set = if self.ascii.contains(&index) { "ASCII" } else { "UTF-8" };
+                Err(format!("column '{}' is not valid {character_set}", self.fields[index].name()))
+            }
             None => self.rows.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))),
         };
         let Err(reason) = pushed else { return Ok(None) };

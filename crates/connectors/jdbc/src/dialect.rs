@@ -110,6 +110,11 @@ pub trait Dialect: Send + Sync {
     /// The expression that prints a column of the table `t`, for a field of a type.
     fn printed(&self, column: &Column, declared: &DataType) -> String;
 
+    /// The same for a reader that refuses texts which [`Column::is_ascii`] rules out.
+    fn printed_for_check(&self, column: &Column, declared: &DataType) -> String {
+        self.printed(column, declared)
+    }
+
     /// An expression that orders the values of a column of `t` in some way, whatever their type.
     fn any_order(&self, column: &Column) -> String;
 

@@ -75,7 +75,7 @@ mod tests;
 /// What `mysql-cdc` shares with this connector, so that both connect and print alike.
 pub mod mysql_client {
     pub use crate::address::Url;
-    pub use crate::mysql::{bytes, failure, open, print, print_value};
+    pub use crate::mysql::{bytes, failure, open, print, print_value, showing_bytes_beyond_ascii};
 }
 
 pub use catalog::JdbcCatalogs;

@@ -129,6 +129,11 @@ impl Dialect for MySql {
         }
     }
 
+    fn printed_for_check(&self, column: &Column, declared: &DataType) -> String {
+        let printed = self.printed(column, declared);
+        if column.is_ascii() { showing_bytes_beyond_ascii(&printed) } else { printed }
+    }
+
     /// Only the beginning of a long value would count.
     fn any_order(&self, column: &Column) -> String {
         format!("SHA2({}, 256)", in_table(column))
@@ -313,6 +318,12 @@ fn values(parameters: Vec<Parameter<'_>>) -> Result<Vec<Value>> {
 /// The bytes that [`print_value`] has printed in hexadecimal.
 pub fn bytes(printed: &str) -> Option<Vec<u8>> {
     hex::decode(printed.strip_prefix("\\x")?)
+}
+
+/// The expression by which to read an `ascii` column. The server stores bytes beyond ASCII there, and would
+/// send each as `?`. From latin1 they stay apart.
+pub fn showing_bytes_beyond_ascii(column: &str) -> String {
+    format!("CONVERT(CAST({column} AS BINARY) USING latin1)")
 }
 
 /// Prints a row of a prepared statement.

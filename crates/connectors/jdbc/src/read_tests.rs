@@ -287,3 +287,24 @@ async fn text_that_is_not_utf8_is_a_bad_record() {
     assert_eq!(rows, ["1,a", "3,\u{fffd}"]);
     assert_eq!(bad_count, 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn byte_beyond_ascii_is_a_bad_record_and_stops_the_scan_in_a_key() {
+    let database = Database::MariaDb(weir_testkit::MariaDbServer::start());
+    database.sql(
+        "SET sql_mode = '';
+         CREATE TABLE t (k VARCHAR(9) PRIMARY KEY, s CHAR(9)) CHARACTER SET ascii;
+         INSERT INTO t VALUES ('a', '?'), ('b', X'E9'), (X'E9', 'x')",
+    );
+    let settings = database.settings("t", &[("schema", "k STRING, s STRING")]);
+    let splits = JdbcSource.configured(&settings).enumerate(1).await.unwrap();
+    let mut reader = JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();
+    let mut output = SourceOutput::default();
+    let error = source_contract::read(reader.as_mut(), usize::MAX, &mut output).await.unwrap_err();
+    assert!(error.message.contains("is not valid ASCII: correct it"), "{error}");
+
+    database.sql("UPDATE t SET k = 'c' WHERE s = 'x'");
+    let (rows, bad_count) = scan(&settings).await.unwrap();
+    assert_eq!(rows, ["a,?", "c,x"]);
+    assert_eq!(bad_count, 1);
+}

@@ -210,6 +210,9 @@ impl Scanner {
                     true => vec![count.add(&row, &pages)],
                     false => row.drain(fields.len()..).flatten().collect(),
                 };
+                if pages.key.iter().zip(&here).any(|(column, text)| column.is_ascii() && !text.is_ascii()) {
+                    return Err(refused(format!("a key of {} is not valid ASCII: correct it", table.quoted)));
+                }
                 if repeats_until.is_some() {
                     repeats_until.take_if(|position| *position == here[0]);
                     continue;
@@ -348,7 +351,7 @@ impl Pages {
             list(&self.target.columns, ", ", |column| dialect.any_order(column))
         } else {
             columns.extend(
-                self.key.iter().map(|column| format!(", {}", dialect.printed(column, &DataType::Utf8))),
+                self.key.iter().map(|of| format!(", {}", dialect.printed_for_check(of, &DataType::Utf8))),
             );
             conditions.extend((!after.is_empty()).then(|| dialect.after(&mut values, &self.key, after)));
             format!("{} LIMIT {rows}", list(&self.key, ", ", name))
@@ -363,7 +366,7 @@ impl Pages {
 
 /// The expressions that print the columns of fields.
 pub fn printed(dialect: &dyn Dialect, columns: &[Column], fields: &Fields) -> String {
-    list(columns.iter().zip(fields), ", ", |(column, field)| dialect.printed(column, field.data_type()))
+    list(columns.iter().zip(fields), ", ", |(of, field)| dialect.printed_for_check(of, field.data_type()))
 }
 
 /// The memory that a row takes.

@@ -225,6 +225,11 @@ impl Target {
 }
 
 impl Column {
+    /// Whether it is a text in MySQL's character set `ascii`.
+    pub fn is_ascii(&self) -> bool {
+        matches!(self.holds, Holds::Text(TextLimits { characters: Characters::UpTo('\u{7f}'), .. }))
+    }
+
     /// Whether it is how MySQL keeps a `BOOLEAN`: a `TINYINT` or a `BIT(1)`.
     pub fn is_flag(&self) -> bool {
         matches!(self.holds, Holds::Integer(_, max) if max <= 255)

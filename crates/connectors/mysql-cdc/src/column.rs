@@ -3,6 +3,7 @@
 use arrow_schema::{DataType, Field};
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use serde::{Deserialize, Serialize};
+use weir_connector_jdbc::mysql_client::showing_bytes_beyond_ascii;
 use weir_postgres::values::{fits, suggestion};
 
 use crate::session::{literal, quote};
@@ -137,8 +138,7 @@ impl Column {
         match self.shape {
             // The sum makes a number of bits, and drops the zeros of `ZEROFILL`.
             Shape::Number(_) => name + " + 0",
-            // The server stores bytes beyond ASCII, and would send each as `?`. From latin1 they stay apart.
-            _ if self.is_ascii() => format!("CONVERT(CAST({name} AS BINARY) USING latin1)"),
+            _ if self.is_ascii() => showing_bytes_beyond_ascii(&name),
             _ => name,
         }
     }
