@@ -253,6 +253,15 @@ class Evaluation(unittest.TestCase):
 
         self.assertEqual(evaluate(f, pa.array([1, 2, -1, 4]))[0], [[1, 2, 4]])
 
+    def test_instants_arrive_in_the_zone_where_their_types_are_given(self):
+        f = udf(lambda at, plain, row: f"{at} {plain} {row.at}", result_type="STRING")
+        times = pa.array([0, None], pa.timestamp("us", "UTC"))
+        batch = pa.record_batch([times, times, pa.StructArray.from_arrays([times], ["at"])], names=list("abc"))
+        given = ["TIMESTAMP_LTZ(3)", "TIMESTAMP(3)", "ROW<at TIMESTAMP_LTZ(3)>"]
+        for zone, local in [("Asia/Shanghai", "1970-01-01 08:00:00+08:00"), (None, "1970-01-01 00:00:00+00:00")]:
+            (column,) = Evaluator(f, zone, given).evaluate(batch).columns
+            self.assertEqual(column.to_pylist(), [f"{local} 1970-01-01 00:00:00 {local}", "None None None"])
+
     def test_local_time_becomes_an_instant_of_its_zone(self):
         def minutes(zone, *times):
             f = udf(lambda n: [times[n]], "INT", "ARRAY<TIMESTAMP_LTZ>")

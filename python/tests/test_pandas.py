@@ -9,6 +9,7 @@ from test_aggregates import call
 from test_functions import evaluate
 
 from weir import udaf, udf, udtf
+from weir._evaluate import Evaluator
 
 
 def of_series(function, result_type):
@@ -73,6 +74,11 @@ class Pandas(unittest.TestCase):
         for function in (lambda x: pd.DataFrame({"b": x * 2, "a": x}), lambda x: pd.concat([x, x * 2], axis=1)):
             columns, _, _ = evaluate(of_series(function, "ROW<a INT, b INT>"), pa.array([1]))
             self.assertEqual(columns, [[{"a": 1, "b": 2}]])
+
+    def test_instants_arrive_in_the_zone_where_their_types_are_given(self):
+        hours = Evaluator(of_series(lambda x: x.dt.hour, "INT"), "GMT+05:30", ["TIMESTAMP_LTZ(3)"])
+        batch = pa.record_batch([pa.array([0, None], pa.timestamp("us", "UTC"))], names=["at"])
+        self.assertEqual(hours.evaluate(batch).columns[0].to_pylist(), [5, None])
 
     def test_table_function_returns_lists(self):
         f = udtf(lambda text: text.str.split(), result_types="STRING", func_type="pandas")

@@ -127,7 +127,8 @@ def _load(task: dict[str, Any], directory: Path) -> Evaluator:
         function = _bundle.load(task["name"])
         if _bundle.signature(function) != task["signature"]:
             raise _bundle.Refused("it has other types here than where the job was submitted: put it into python.files")
-        return (Accumulator if "aggregate" in task["signature"] else Evaluator)(function, task["time_zone"])
+        evaluator = Accumulator if "aggregate" in task["signature"] else Evaluator
+        return evaluator(function, task["time_zone"], task["argument_types"])
     except ModuleNotFoundError as error:
         advice = f"run `{sys.executable} -m pip install {error.name}`, or set python.executable"
         raise _bundle.Refused(f"{error.name} is not installed: {advice}") from None

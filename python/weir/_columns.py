@@ -110,6 +110,9 @@ def _tuple_maker(names: tuple[str, ...]) -> Callable[[tuple[Any, ...]], Any]:
 def to_values(of: SqlType, column: pa.Array) -> list[Any]:
     """The values of a column, with `None` for null."""
     values: list[Any]
+    if of.zone:
+        zone = zone_named(of.zone)
+        return [instant and instant.astimezone(zone) for instant in to_values(of.in_zone(None), column)]
     if epoch := _EPOCHS.get(of.kind):
         # Several times faster than pyarrow's conversion.
         return [None if us is None else epoch + _MICROSECOND * us for us in column.view(pa.int64()).to_pylist()]
@@ -263,13 +266,13 @@ def _temporal(of: SqlType, value: Any) -> Any:
         raise TypeError(f"expected a {expected.__name__}")
     if of.zone and value.tzinfo is None:
         # Its `fold` places a repeated or skipped time. Not `replace`, for which pandas has rules of its own.
-        value = datetime.datetime.combine(value.date(), value.time(), _zone(of.zone))
+        value = datetime.datetime.combine(value.date(), value.time(), zone_named(of.zone))
     excess = value.microsecond % 10 ** max(0, 6 - of.numbers[0])
     return value.replace(microsecond=value.microsecond - excess) if excess else value
 
 
 @functools.cache
-def _zone(name: str) -> datetime.tzinfo | None:
+def zone_named(name: str) -> datetime.tzinfo | None:
     offset = name.removeprefix("GMT").removeprefix("UTC")
     try:
         is_fixed = offset.startswith(("+", "-")) and len(offset) > 2

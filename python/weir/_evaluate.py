@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import itertools
 import reprlib
 import sys
 import traceback
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import pyarrow as pa
 
 from weir._bundle import Refused, explain
-from weir._columns import NUMBERS, arrow_type, copier, sql_type, to_arguments, to_column, to_values
+from weir._columns import NUMBERS, arrow_type, copier, sql_type, to_arguments, to_column, to_values, zone_named
 from weir._row import AnyRow, Row
-from weir._sql_types import ANY, SqlType
+from weir._sql_types import ANY, SqlType, parse
 from weir.functions import Function
 
 # Why rows have failed, by their index.
@@ -38,11 +39,18 @@ class Results:
 class Evaluator:
     """Evaluates one function. Raises what is no fault of a row, as `_check_cause` tells."""
 
-    def __init__(self, function: Function[..., Any], zone: str | None = None) -> None:
+    def __init__(self, function: Function[..., Any], zone: str | None = None, types: Sequence[str] = ()) -> None:
+        """The instants of the arguments whose `types` are given arrive in `zone`."""
         self.function = function
         self.signature = function.signature
         self.result = self.signature.result.in_zone(zone)
         self.copy = copier(self.result)
+        self._zoned: dict[int, SqlType] = {}
+        for index, name in enumerate(types):
+            # A row with an interval or a variant has no type in Python, and is read by its columns.
+            with contextlib.suppress(TypeError):
+                if "TIMESTAMP_LTZ" in name:
+                    self._zoned[index] = parse(name).in_zone(zone)
         # Lazy imports would otherwise count against the timeout of the first row.
         importlib.import_module("pandas" if function.func_type == "pandas" else "pyarrow.compute")
         pa.array([0]).filter([True])
@@ -78,7 +86,7 @@ class Evaluator:
 
     def _types(self, batch: pa.RecordBatch) -> list[SqlType]:
         declared = self.signature.parameters
-        types = (declared[min(index, len(declared) - 1)] for index in range(batch.num_columns))
+        types = (self._zoned.get(index, declared[min(index, len(declared) - 1)]) for index in range(batch.num_columns))
         pairs, is_for_pyflink = zip(types, batch.schema.types, strict=True), self.function.is_for_pyflink
         found = [sql_type(given, all_maps=is_for_pyflink) if of is ANY else of for of, given in pairs]
         return [of.with_rows(Row) if of.parts and is_for_pyflink else of for of in found]
@@ -234,6 +242,8 @@ def _series(of: SqlType, column: pa.Array) -> Any:
     pandas = importlib.import_module("pandas")
     if of.parts:
         return pandas.Series(to_values(of, column), dtype=object)
+    if of.zone:
+        return column.to_pandas().dt.tz_convert(zone_named(of.zone))
     if column.null_count and (nullable := _NULLABLE.get(column.type)):
         return column.to_pandas(types_mapper=lambda _: pandas.api.types.pandas_dtype(nullable))
     return column.to_pandas()

@@ -71,6 +71,7 @@ impl PythonCallee {
             "signature": context.settings.get("signature").map(to_json),
             "memory_bytes": function.runtime.memory_bytes,
             "time_zone": function.runtime.time_zone,
+            "argument_types": function.argument_types,
             "job_parameters": function.runtime.job_parameters,
             "subtask_index": context.subtask.0,
             "is_local": is_local,

@@ -29,7 +29,7 @@ pub(crate) struct Runtime {
     /// For one request.
     pub(crate) timeout: Duration,
     pub(crate) memory_bytes: u64,
-    /// Of an instant that the function returns without a zone; UTC when absent.
+    /// Of an instant that the function returns without a zone, or gets by its `argument_types`; else UTC.
     pub(crate) time_zone: Option<String>,
     /// As `pipeline.global-job-parameters` has them.
     pub(crate) job_parameters: String,
@@ -73,6 +73,8 @@ pub(crate) struct Function {
     pub(crate) sha256: String,
     pub(crate) signature: Signature,
     is_aggregate: bool,
+    /// In SQL. Only a function of PyFlink that gets instants has them.
+    pub(crate) argument_types: Vec<String>,
     /// On a cluster within the user's own process, it gets the environment, directory and output of that.
     pub(crate) is_local: bool,
     pub(crate) runtime: Runtime,
@@ -96,7 +98,9 @@ impl Function {
         let (signature, is_aggregate) = (signature(&declared), declared.has("aggregate"));
         settings.absorb(declared.finish());
         let is_local = settings.boolean("is_local").unwrap_or(false);
-        Some(Function { name, code, sha256, signature: signature?, is_aggregate, is_local, runtime })
+        let argument_types = settings.texts("argument_types").unwrap_or_default();
+        let signature = signature?;
+        Some(Function { name, code, sha256, signature, is_aggregate, argument_types, is_local, runtime })
     }
 
     /// **Errors**: all problems of the settings.

@@ -35,6 +35,9 @@ pub struct Loaded {
 pub(crate) const IN_JAVA: &str = "Java and Scala cannot be called; use a built-in function, or write it in \
                                   Python and declare it with LANGUAGE PYTHON (docs/sql/python.md)";
 
+/// Begins the modules in which `pyflink.table` carries the functions of a program.
+const PYFLINK_MODULE_PREFIX: &str = "pyflink_udf_";
+
 impl External {
     /// A function in Java or Scala: it can be declared, listed and dropped.
     pub(crate) fn in_java(name: String) -> External {
@@ -47,6 +50,12 @@ impl External {
 
     pub(crate) fn is_aggregate(&self) -> bool {
         self.found.as_ref().is_ok_and(|loaded| Abilities::of(&loaded.settings).is_some())
+    }
+
+    /// Whether it takes instants in the session's zone, as in PyFlink. An aggregate does not, since its
+    /// stored accumulators may hold times without a zone.
+    pub(crate) fn takes_zoned_instants(&self) -> bool {
+        self.identifier.starts_with(PYFLINK_MODULE_PREFIX) && !self.is_aggregate()
     }
 
     /// The function, for a call at this place.

@@ -172,6 +172,7 @@ impl<'a> Rows<'a> {
                 _ => value,
             });
         }
+        is_localized |= gets_zoned_instants(external, &values);
         Ok((values, (is_localized && self.zone != "UTC").then(|| self.zone.to_owned())))
     }
 }
@@ -187,6 +188,10 @@ fn instants(of: &SqlType) -> usize {
         }
         _ => 0,
     }
+}
+
+fn gets_zoned_instants(external: &External, arguments: &[Scalar]) -> bool {
+    external.takes_zoned_instants() && arguments.iter().any(|argument| instants(&argument.sql_type) > 0)
 }
 
 /// The arguments of a call in an expression. **Errors**: it is not a plain call of a scalar function.
@@ -215,9 +220,16 @@ fn invocation(
     rows: Results,
 ) -> Invocation {
     let mut function = loaded.settings.clone();
+    let is_zoned = gets_zoned_instants(external, &arguments);
+    if is_zoned {
+        // The columns of instants and of other timestamps look alike.
+        let types =
+            Vec::from_iter(arguments.iter().map(|of| weir_core::Value::Text(of.sql_type.to_string())));
+        Arc::make_mut(&mut function).insert("argument_types".to_owned(), weir_core::Value::List(types));
+    }
     // A function that gets instants as local times also returns them so.
-    if let Some(zone) = zone.filter(|_| loaded.signature.results.iter().any(|of| instants(&of.sql_type) > 0))
-    {
+    let returns_instants = loaded.signature.results.iter().any(|of| instants(&of.sql_type) > 0);
+    if let Some(zone) = zone.filter(|_| is_zoned || returns_instants) {
         Arc::make_mut(&mut function).insert("time_zone".to_owned(), weir_core::Value::Text(zone));
     }
     Invocation {

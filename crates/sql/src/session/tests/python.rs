@@ -21,7 +21,7 @@ fn signature(name: &str) -> Option<Signature> {
     let (parameters, required, results) = match name {
         "m.twice" => (vec![Some(BigInt)], 1, vec![("result", BigInt)]),
         "m.shout" => (vec![Some(String)], 1, vec![("result", String)]),
-        "m.anything" => (vec![None], 0, vec![("result", Int)]),
+        "m.anything" | "pyflink_udf_hour.function" => (vec![None], 0, vec![("result", Int)]),
         "m.dice" => (Vec::new(), 0, vec![("result", Int)]),
         "m.split" => (vec![Some(String), Some(String)], 1, vec![("word", String), ("size", Int)]),
         _ => return None,
@@ -51,6 +51,8 @@ pub(super) fn describe(settings: &Settings<'_>, given: &Schema) -> Option<Callee
     ["code", "sha256", "installed_sha256", "job_parameters", "files", "client.executable"]
         .into_iter()
         .for_each(|name| settings.allow(name));
+    settings.allow("argument_types");
+    settings.allow("time_zone");
     let Signature { results, is_table, is_deterministic, .. } = signature(&settings.required_text("name"))?;
     let results = Vec::from_iter(results.iter().map(|of| Field::new(&of.name, of.sql_type.arrow(), true)));
     let (arguments, results) = (Arc::new(given.clone()), Arc::new(Schema::new(results)));
@@ -120,6 +122,28 @@ fn calls_have_the_settings_of_their_statement() {
         line 1, column 48: function 'shout': no module has 'm.shout'"#]].assert_eq(&found.join("\n"));
     let hidden = function("RESET; SET 'pipeline.global-job-parameters' = 'a:1,db.password:planted'; TABLE v");
     assert!(hidden.contains("job_parameters") && !hidden.contains("planted"), "{hidden}");
+}
+
+#[test]
+fn function_of_pyflink_learns_which_of_its_arguments_are_instants() {
+    let function = |call: &str| {
+        let script = format!(
+            "{FUNCTIONS} CREATE FUNCTION hour_of AS 'pyflink_udf_hour.function' LANGUAGE PYTHON;
+             SET 'table.local-time-zone' = 'Asia/Tokyo'; SELECT {call}"
+        );
+        let Ok(Some(Step::Select(PreparedJob { job, .. }, _))) =
+            prepare(&mut Session::new(), &script).map(|mut steps| steps.pop())
+        else {
+            panic!("{call} is not planned");
+        };
+        let call = job.operators.iter().find(|of| of.kind == "call").expect("a call");
+        let function = call.settings["function"].as_map().expect("a map");
+        (function.get("argument_types").cloned(), function.get("time_zone").cloned())
+    };
+    let types = Value::List(vec!["TIMESTAMP_LTZ(3)".into()]);
+    assert_eq!(function("hour_of(TO_TIMESTAMP_LTZ(1, 3))"), (Some(types), Some(Value::from("Asia/Tokyo"))));
+    assert_eq!(function("hour_of(TIMESTAMP '2025-01-01 00:00:00')"), (None, None));
+    assert_eq!(function("anything(TO_TIMESTAMP_LTZ(1, 3))"), (None, None));
 }
 
 /// The job of a query, in which each function has one setting changed.
