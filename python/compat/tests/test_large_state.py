@@ -133,6 +133,23 @@ class LargeStateTest(unittest.TestCase):
             engine.send((key, "get", 1))
             self.assertIn(engine.moved, range(least, most))
 
+    def test_maps_that_fit_only_when_packed_are_read_by_entry(self):
+        self.allow_copies(1 << 20)
+        engine = scripted(state.MapStateDescriptor("s", ANY, ANY))
+        expected = {1000 * number: number for number in reversed(range(4000))}
+        engine.send(*[(key, "put_all", expected) for key in range(12)])
+        engine.moved = 0
+        for key in range(12):
+            self.assertEqual(engine.send((key, "put", 1, []), (key, "remove", 5000), (key, "get", 7000)), [7])
+            self.assertEqual(engine.send((key, "get", 1), (key, "get", 5000)), [[], None])
+        self.assertLess(engine.moved, 10_000)
+
+        (items,) = engine.send((11, "remove", 9000), (11, "put", 9000, "last"), (11, "items"))
+        del expected[5000], expected[9000]
+        self.assertEqual(items, [*expected.items(), (1, []), (9000, "last")])
+        engine.restart()
+        self.assertEqual(engine.send((11, "items")), [items])
+
     def test_a_cleared_map_leaves_its_memory_to_others(self):
         self.allow_copies(1)
         engine = scripted(state.MapStateDescriptor("s", ANY, ANY))

@@ -9,7 +9,7 @@ from unittest import mock
 import test_windows
 from test_runtime import ANY, END, MIN, Engine, ttl
 
-from pyflink._runtime import cells, handles, logs, program
+from pyflink._runtime import cells, handles, logs, packed, program
 from pyflink.common import Time
 from pyflink.datastream import functions, state, window
 
@@ -253,6 +253,7 @@ class ModelTest(unittest.TestCase):
             mock.patch.multiple(cells, LARGE_BYTES=10 * limit, MANY_TIMERS=limit, LONG_LIST=limit),
             mock.patch.object(handles, "LONG_LIST", limit),
             mock.patch.object(logs, "_copies", logs.Copies(copies_bytes)),
+            mock.patch.object(packed, "BUCKET_BYTES", 20),
             mock.patch.object(logs, "READ_BYTES_MAX", copies_bytes // 10),
         ):
             patch.start()

@@ -16,6 +16,7 @@ from typing import Any
 from weir._stage import KeyState
 
 from pyflink._runtime.logs import LoggedDict, Logs, due, earliest
+from pyflink._runtime.packed import PackedDict
 from pyflink._runtime.pickling import dumps, loads
 
 MAX_TIME = 2**63 - 1
@@ -76,7 +77,8 @@ class Cells:
     def timers(self, is_event_time: bool) -> Timers:
         timers = self._timers.setdefault(is_event_time, {})
         if isinstance(timers, tuple):
-            timers = self._timers[is_event_time] = self._logs.read_dict(self._key, timers[0])
+            timers = self._logs.whole(self._key, self._logs.read_dict(self._key, timers[0]))
+            self._timers[is_event_time] = timers
         return timers
 
     def get(self, name: Any) -> Any:
@@ -95,6 +97,13 @@ class Cells:
         else:
             return None
         self.decoded[name] = value
+        return value
+
+    def get_whole(self, name: Any) -> Any:
+        """As `get`, whose result may be a map that only knows single keys."""
+        value = self.get(name)
+        if isinstance(value, LoggedDict | PackedDict):
+            value = self.decoded[name] = self._logs.whole(self._key, value)
         return value
 
     def elements(self, name: Any) -> list[Any]:
@@ -131,7 +140,7 @@ class Cells:
 
     def expire(self, now_ms: int) -> None:
         for name in due(self.deadlines, now_ms):
-            expiries = self.get((name,))
+            expiries = self.get_whole((name,))
             if expiries is None:
                 self.clear(name)
             elif type(expiries) is Elements:
@@ -190,13 +199,17 @@ class Cells:
 
     def _encode_cell(self, name: Any, value: Any, before: Any, declared: dict[str, str]) -> Any:
         kind = type(value)
+        is_used_whole = False
         if type(before) is tuple:
             if kind is Elements and value.log is not None:
                 if value.tail:
                     self._logs.append(self._key, value.log, dumps(value.tail))
                 return before
-            if kind is LoggedDict and self._logs.write_changes(self._key, value):
+            if kind in (LoggedDict, PackedDict) and self._logs.write_changes(self._key, value):
                 return before
+            if kind in (LoggedDict, PackedDict):
+                is_used_whole = kind is LoggedDict and value.is_used_whole
+                value = self._logs.whole(self._key, value).plain()
             self._logs.remove(self._key, before[0])
         if value is None:
             return None
@@ -206,12 +219,10 @@ class Cells:
                 return chunks
             self._logs.append(self._key, self._new_log(), b"".join(chunks))
             return self._log_count, True
-        if kind is LoggedDict:
-            value = value.plain()
         data = dumps(value)
         if len(data) <= LARGE_BYTES or (self.kinds | declared)[_state_name(name)] != "map":
             return data
-        self._logs.write_dict(self._key, self._new_log(), value, data)
+        self._logs.write_dict(self._key, self._new_log(), value, data, is_used_whole)
         return self._log_count, False
 
     def _encode_timers(self, is_event_time: bool) -> int | None:
@@ -231,7 +242,7 @@ class Cells:
         if first is None:
             del self._timers[is_event_time]
         elif len(timers) > MANY_TIMERS:
-            self._logs.write_dict(self._key, self._new_log(), timers, dumps(timers))
+            self._logs.write_dict(self._key, self._new_log(), timers, dumps(timers), is_used_whole=True)
             self._timers[is_event_time] = (self._log_count, first)
         return first
 

@@ -195,7 +195,7 @@ class _Map(_Handle, state.MapState[Any, Any]):
         cells.deadlines[name] = min(cells.deadlines.get(name, expiry), expiry)
 
     def _read_all(self) -> dict[Any, Any]:
-        entries = self._entries()
+        entries = (self._store.cells or self._store.load()).get_whole(self._name) or {}
         if self._reads_renew:
             for key in entries:
                 self._renew(self._store.load(), key)

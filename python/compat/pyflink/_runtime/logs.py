@@ -2,7 +2,7 @@
 
 The log of a list is its elements, some in each pickle. The log of a dict is its changes: dicts of entries that were
 set, and lists of keys that were removed. Such a dict stays decoded from step to step, so that a step pays only for the
-entries that it uses. Between steps that copy equals the log, so it can be dropped.
+entries that it uses. Between steps that copy equals the log, so it can be packed or dropped.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from typing import Any
 from weir._stage import LogChange, Step
 
 from pyflink._runtime.copying import IMMUTABLE
+from pyflink._runtime.packed import PackedDict
 from pyflink._runtime.pickling import dumps, loads
 
 # About what an entry of a decoded dict takes beyond its key and its value.
@@ -31,6 +32,8 @@ _ENTRY_BYTES = 80
 _SAMPLE_COUNT = 4
 # The decoded dicts of all stages may take this share of the process's memory.
 _DECODED_SHARE = 0.25
+# A dict is packed only if it takes this many times the bytes of its pickle.
+_PACKING_GAIN_MIN = 3
 # A step that has read this much leaves further keys to the next one. It holds all that it has decoded until it ends.
 READ_BYTES_MAX = 16 << 20
 # What a process without a limit is taken to have.
@@ -50,6 +53,8 @@ class LoggedDict(dict[Any, Any]):
         self.first_bytes = 0
         # About how many bytes of memory a byte of its log takes when it is decoded.
         self.expansion = 1.0
+        # Whether it has been used as a whole, which a packed copy would not serve.
+        self.is_used_whole = False
         # If the values are times, and their order was asked for: each with its key. Some of them are outdated.
         self._heap: list[tuple[int, int, Any]] | None = None
         self._sequence = itertools.count()
@@ -90,9 +95,11 @@ class LoggedDict(dict[Any, Any]):
         sample = [part for entry in itertools.islice(dict.items(self), 0, None, stride) for part in entry]
         self.expansion = max(1.0, _memory_bytes(sample) / len(dumps(sample)))
 
+    def pickled_bytes(self) -> int:
+        return self.log_bytes * len(self) // self.log_entries if self else 0
+
     def memory_bytes(self) -> int:
-        current_bytes = self.log_bytes * len(self) / self.log_entries if self else 0
-        return int(self.expansion * current_bytes) + _ENTRY_BYTES * len(self)
+        return int(self.expansion * self.pickled_bytes()) + _ENTRY_BYTES * len(self)
 
     def by_time(self) -> list[tuple[int, int, Any]]:
         """A heap whose first item is not outdated."""
@@ -138,6 +145,7 @@ def due(times: dict[Any, int], until: int) -> list[Any]:
     return list({key: None for time, _, key in found if dict.get(times, key) == time})
 
 
+Copy = LoggedDict | PackedDict
 # The logs of a stage, a key, and the number of one of its logs.
 _Place = tuple["Logs", bytes, int]
 
@@ -147,19 +155,27 @@ class Copies:
 
     def __init__(self, bytes_max: float) -> None:
         self._bytes_max = bytes_max
-        self._dicts: dict[_Place, LoggedDict] = {}
+        self._dicts: dict[_Place, Copy] = {}
         self._sizes: dict[_Place, int] = {}
         self._bytes = 0
         self._chance = random.Random(0)
 
-    def get(self, place: _Place) -> LoggedDict | None:
+    def get(self, place: _Place) -> Copy | None:
         return self._dicts.get(place)
 
-    def remember(self, place: _Place, entries: LoggedDict) -> None:
+    def remember(self, place: _Place, entries: Copy) -> None:
         size = entries.memory_bytes()
         self._bytes += size - self._sizes.get(place, 0)
         self._dicts[place] = entries
         self._sizes[place] = size
+
+    def pack_if_full(self, place: _Place) -> None:
+        """The changes of the dict must be written, and its stage be active, since pickles name that one's classes."""
+        entries = self._dicts[place]
+        if self._bytes > self._bytes_max and type(entries) is LoggedDict and not entries.is_used_whole:
+            pickled_bytes = entries.pickled_bytes()
+            if _PACKING_GAIN_MIN * pickled_bytes < self._sizes[place]:
+                self.remember(place, PackedDict(entries, pickled_bytes))
 
     def forget(self, place: _Place) -> None:
         self._dicts.pop(place, None)
@@ -169,7 +185,10 @@ class Copies:
         for place in [place for place in self._dicts if place[0] is logs]:
             self.forget(place)
 
-    def trim(self) -> None:
+    def trim(self, active: Logs) -> None:
+        if self._bytes > self._bytes_max:
+            for place in [place for place in self._dicts if place[0] is active]:
+                self.pack_if_full(place)
         if self._bytes <= self._bytes_max:
             return
         # The largest stays in any case: it has fitted, and reading it again would cost the most.
@@ -211,7 +230,7 @@ class Logs:
 
     def finish(self) -> list[LogChange]:
         """Returns what the step has written."""
-        _copies.trim()
+        _copies.trim(self)
         changes, self._changes = self._changes, []
         return changes
 
@@ -237,10 +256,23 @@ class Logs:
         _copies.forget((self, key, number))
         self._changes.append(LogChange(key, number, False, b""))
 
-    def read_dict(self, key: bytes, number: int) -> LoggedDict:
+    def read_dict(self, key: bytes, number: int) -> Copy:
         entries = _copies.get((self, key, number))
-        if entries is not None:
-            return entries
+        return self._decode_dict(key, number) if entries is None else entries
+
+    def whole(self, key: bytes, entries: Copy) -> LoggedDict:
+        """All entries in their order. The result takes the place of `entries`."""
+        if isinstance(entries, PackedDict):
+            packed = entries
+            entries = self._decode_dict(key, packed.number)
+            for entry_key in packed.removed:
+                entries.pop(entry_key)
+            for entry_key in packed.touched:
+                entries[entry_key] = packed[entry_key]
+        entries.is_used_whole = True
+        return entries
+
+    def _decode_dict(self, key: bytes, number: int) -> LoggedDict:
         entries = LoggedDict(number)
         for change, end in self.records(key, number):
             if type(change) is dict:
@@ -255,17 +287,20 @@ class Logs:
         _copies.remember((self, key, number), entries)
         return entries
 
-    def write_dict(self, key: bytes, number: int, entries: dict[Any, Any], data: bytes) -> None:
+    def write_dict(self, key: bytes, number: int, entries: dict[Any, Any], data: bytes, is_used_whole: bool) -> None:
         """Begins a log with `data`, the pickle of a plain dict."""
         self.append(key, number, data)
         logged = LoggedDict(number)
         logged.update(entries)
         logged.log_entries = len(entries)
         logged.log_bytes = logged.first_bytes = len(data)
+        logged.is_used_whole = is_used_whole
         logged.measure_expansion()
         _copies.remember((self, key, number), logged)
+        # One step may write all packed dicts anew.
+        _copies.pack_if_full((self, key, number))
 
-    def write_changes(self, key: bytes, entries: LoggedDict) -> bool:
+    def write_changes(self, key: bytes, entries: Copy) -> bool:
         """Returns false instead if the dict is to be written anew, which keeps its log in proportion to it."""
         touched = entries.touched
         removed = entries.removed
@@ -281,7 +316,9 @@ class Logs:
             data = b"".join([dumps(change) for change in (removed, changed) if change])
             self.append(key, entries.number, data)
             entries.log_bytes += len(data)
-            touched.clear()
-            removed.clear()
+        if isinstance(entries, PackedDict):
+            entries.close_buckets()
+        touched.clear()
+        removed.clear()
         _copies.remember((self, key, entries.number), entries)
         return True
