@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
 import sys
 from collections.abc import Mapping
@@ -12,6 +13,7 @@ from typing import Any
 from weir import _bundle
 
 from pyflink._job.job_file import python_functions
+from pyflink._job.running import JOB_FILE_VARIABLE
 from pyflink._runtime import pickling
 from pyflink.table.udf import UserDefinedFunctionWrapper
 
@@ -30,6 +32,8 @@ decorator, code, arguments = unpickler.load()
 vars(sys.modules["__main__"]).update((of.__qualname__, of) for of in unpickler.load() if of.__module__ == "__main__")
 function = decorator(code, **arguments)
 """
+# Only of a job under `python job.py`, so the module of a submitted job keeps its hash.
+_LOCAL_START = "from pyflink._runtime import module_values\nmodule_values.install()\n"
 
 
 def identifier(name: str) -> str:
@@ -46,6 +50,8 @@ def files(name: str, function: UserDefinedFunctionWrapper) -> dict[str, str]:
     except _bundle.Refused as error:
         raise TypeError(f"The function {name} cannot be called: {error}") from None
     source = _MODULE.format(version=sys.version_info[:2], pickled=pickling.dump_function(function._declaration))
+    if not os.environ.get(JOB_FILE_VARIABLE):
+        source = _LOCAL_START + source
     module = identifier(name).partition(".")[0]
     return {f"{module}.py": source, f"{identifier(name)}.signature": json.dumps(signature)}
 
