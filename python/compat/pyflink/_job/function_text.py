@@ -31,7 +31,8 @@ def of_function(function: FunctionType, describe: Callable[[Any], str]) -> str:
             values[name] = cell.cell_contents
     trees = [_of_tree(node, values, describe) for node in _definitions(code)]
     if not trees:
-        trees = [_of_bytecode(code, describe), describe([values.get(name) for name in code.co_names + code.co_freevars])]
+        read = [values.get(name) for name in code.co_names + code.co_freevars]
+        trees = [_of_bytecode(code, describe), describe(read)]
     return f"{trees}{describe(function.__defaults__)}{describe(function.__kwdefaults__)}"
 
 
