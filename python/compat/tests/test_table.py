@@ -25,11 +25,11 @@ from pyflink.table import (
     TableDescriptor,
     TableEnvironment,
 )
+from pyflink.table._pandas import _dtype
 from pyflink.table.catalog import ObjectPath
-from pyflink.table.expressions import call_sql, col, lit
-from pyflink.table.table import _dtype
+from pyflink.table.expressions import call, call_sql, col, lit, row_interval
 from pyflink.table.udf import udaf, udf, udtf
-from pyflink.table.window import Tumble
+from pyflink.table.window import Slide, Tumble
 from pyflink.util.exceptions import TableException
 
 PAYMENTS = [("a", 5), ("b", 7), ("a", 9)]
@@ -308,6 +308,32 @@ tables.execute_sql("CREATE TABLE v (n INT) WITH ('connector' = 'blackhole')")
         columns = [("BIGINT", [-(2**53) - 1, None]), ("BIGINT", [2**53, None]), ("INT", [1]), ("STRING", [None])]
         self.assertEqual([_dtype(*column) for column in columns], ["Int64", "float64", "int32", None])
 
+    def test_an_aggregate_that_states_its_type_needs_no_udaf_and_its_fields_become_columns(self):
+        class Span(AggregateFunction):
+            create_accumulator = accumulate = get_value = lambda *arguments: None
+
+            def get_result_type(self):
+                return "ROW<least INT, most INT>"
+
+        self.tables.create_temporary_function("span", Span())
+        spans = self.payments.group_by(col("card")).aggregate(call("span", col("amount")))
+        self.assertEqual(spans.select(col("*")).get_schema().get_field_names(), ["card", "least", "most"])
+
+    def test_a_table_function_in_select_gives_the_row_that_it_returns(self):
+        def parts(card):
+            yield card
+
+        pair = udtf(lambda card: Row(card, 1), result_types=["STRING", "INT"])
+        pairs = self.payments.select(pair(col("card")))
+        self.assertEqual(pairs.get_schema().get_field_data_types(), ["ROW<f0 STRING, f1 INT>"])
+        with self.assertRaisesRegex(TableException, "needs join_lateral"):
+            self.payments.select(udtf(parts, result_types="STRING")(col("card")))
+
+    def test_times_of_elements_keep_their_milliseconds(self):
+        whole, exact = datetime.time(1, 2, 3), datetime.time(1, 2, 3, 456000)
+        table = self.tables.from_elements([(whole, exact, [None, exact])], "ROW<a TIME, b TIME, c ARRAY<TIME>>")
+        self.assertEqual(table.get_schema().get_field_data_types(), ["TIME(0)", "TIME(3)", "ARRAY<TIME(3)>"])
+
     def test_a_wrong_statement_fails_at_once_and_the_session_goes_on(self):
         with self.assertRaisesRegex(TableException, "amont"):
             self.payments.select(col("amont"))
@@ -441,6 +467,23 @@ class StreamTest(unittest.TestCase):
         tables = StreamTableEnvironment.create(self.streams, EnvironmentSettings.in_batch_mode())
         totals = tables.from_data_stream(self.payments).group_by(col("card")).select(col("amount").sum)
         self.assertFalse(tables.to_data_stream(totals)._stream.has_changes)
+
+    def test_a_computed_column_reads_a_field_that_the_schema_leaves_out(self):
+        schema = Schema.new_builder().column_by_expression("twice", "amount * 2").column("card", DataTypes.STRING())
+        table = self.tables.from_data_stream(self.payments, schema.build())
+        self.assertEqual(table.get_schema().get_field_names(), ["twice", "card"])
+
+    def test_a_window_of_rows_closes_with_its_last_row(self):
+        table = self.tables.from_data_stream(self.payments, col("card"), col("amount"), col("seen").proctime)
+
+        def groups(window):
+            return table.window(window.on(col("seen")).alias("w")).group_by(col("w"))
+
+        pairs = Slide.over(row_interval(2))
+        self.assertEqual(rows_of(groups(pairs.every(row_interval(1))).select(col("amount").sum)), [(12,), (16,)])
+        self.assertRaisesRegex(NotImplementedError, "gaps", groups(pairs.every(row_interval(3))).select, lit(1))
+        self.assertRaisesRegex(TableException, "no start", groups(Tumble.over(row_interval(2))).select, col("w").end)
+        self.assertRaisesRegex(TableException, "card", groups(Tumble.over(row_interval(2))).select, col("card"))
 
     def test_an_updating_table_gives_its_changes(self):
         self.tables.get_config().set("table.exec.mini-batch.enabled", "false")

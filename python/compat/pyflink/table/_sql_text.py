@@ -36,7 +36,7 @@ def text(value: str) -> str:
 
 def replaced(sql: str, replacements: Mapping[str, str]) -> str:
     """Replaces pieces of SQL that end in a quoted name or a bracket, but not in texts, comments or behind a dot."""
-    pieces = [rf"(?<!\.){re.escape(old)}(?!`)" for old in replacements]
+    pieces = [rf"(?<!\.){re.escape(old)}(?!(?<=`)`)" for old in replacements]
     pattern = "|".join([*pieces, rf"\.?{_QUOTED_NAME}", _TEXT_OR_COMMENT])
     return re.sub(pattern, lambda found: replacements.get(found[0], found[0]), sql)
 

@@ -67,6 +67,8 @@ class StreamTable:
     keeps_watermarks: bool
     # What follows the name in `CREATE TABLE`.
     definition: str
+    # Those that the program sees. The table also has the fields that only its computed columns read.
+    columns: Sequence[str]
 
 
 def stream_table(
@@ -82,11 +84,14 @@ def stream_table(
     given = {
         (name if is_composite else "f0"): (_column(name), of.sql_type()) for name, of in value_fields(stream.type_info)
     }
+    hidden = []
     if len(fields) == 1 and isinstance(fields[0], Schema):
         schema = fields[0]
         if all(column.expression or column.metadata_key for column in schema._columns):
             physical = [DeclaredColumn(name, kind) for name, (_, kind) in given.items()]
             schema = replace(schema, _columns=physical + schema._columns)
+        hidden = _undeclared_fields(schema, given)
+        schema = replace(schema, _columns=schema._columns + hidden)
     else:
         schema, given = _schema_of_fields(fields, given)
 
@@ -108,7 +113,15 @@ def stream_table(
     if _is_bounded(stream):
         source["number-of-rows"] = "1"
     definition = f"{replace(schema, _columns=stored)} {options(source)}"
-    return StreamTable(key, graph.export(stream).uid, values, keeps_watermarks, definition)
+    columns = [column.name for column in stored if column not in hidden]
+    return StreamTable(key, graph.export(stream).uid, values, keeps_watermarks, definition, columns)
+
+
+def _undeclared_fields(schema: Schema, given: Mapping[str, tuple[str, str]]) -> list[DeclaredColumn]:
+    """Those that an expression of the schema may read. The planner drops one that none does."""
+    expressions = " ".join(column.expression or "" for column in schema._columns).replace("``", "`")
+    declared = {column.name for column in schema._columns}
+    return [DeclaredColumn(name, given[name][1]) for name in given if name in expressions and name not in declared]
 
 
 def _inserts_only(stream: Stream) -> Stream:

@@ -7,10 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from weir import _bundle
-from weir._sql_types import parse
 
 from pyflink._job.config import RUNTIME_MODE
 from pyflink._unbuilt import lacks, refuse
+from pyflink.table import _pandas
+from pyflink.table._scope import Scope
 from pyflink.table._session import Moment
 from pyflink.table._sql_text import ends_in_order, names, quoted, replaced
 from pyflink.table.expression import WINDOW_PROPERTIES, Expression, as_expression, function, window_property
@@ -25,14 +26,13 @@ from pyflink.util.exceptions import TableException
 if TYPE_CHECKING:
     from pyflink.table.table_environment import TableEnvironment
 
-__all__ = ["GroupWindowedTable", "GroupedTable", "OverWindowedTable", "Table", "WindowGroupedTable"]
+__all__ = ["AggregatedTable", "GroupWindowedTable", "GroupedTable", "OverWindowedTable", "Table", "WindowGroupedTable"]
 
 _IN_SQL = "Write the query with sql_query."
-_INTEGER_DTYPES = {"TINYINT": "int8", "SMALLINT": "int16", "INT": "int32", "BIGINT": "int64"}
-_FLOAT_DTYPES = {"FLOAT": "float32", "DOUBLE": "float64"}
+_RESULT = "$result"
 
 
-@lacks(_IN_SQL, "aggregate", "flat_aggregate", "insert_into")
+@lacks(_IN_SQL, "flat_aggregate", "insert_into")
 class Table:
     def __init__(self, environment: TableEnvironment, query: str, written: Moment | None = None) -> None:
         self._environment = environment
@@ -74,17 +74,33 @@ class Table:
         # The query may end in a comment.
         return f"({self._query_in((reader or self)._environment)}\n)"
 
-    def _sql_of(self, value: Any) -> str:
+    def _sql_of(self, value: Any, *others: Table, lateral: UserDefinedFunctionWrapper | None = None) -> str:
+        """It may also name the columns of `others`. Any table function but `lateral` gives one value."""
+        expression = self._declared(value)
+        sql = expression._sql_in(Scope(self, *others))
+        for called in expression._functions:
+            if called._declared.is_table and called is not lateral:
+                scalar = called._as_scalar()
+                self._environment._session.declare_for_expressions(scalar)
+                sql = replaced(sql, {f"{called._name}(": f"{scalar._name}("})
+        return sql
+
+    def _expanded(self, fields: Iterable[Any]) -> list[Expression]:
+        """One for each column, also where a field stands for several."""
+        scope = Scope(self)
+        return [column for field in fields for column in self._declared(field)._columns_in(scope)]
+
+    def _declared(self, value: Any) -> Expression:
         if isinstance(value, str):
             refuse("expressions in strings", "Use col, lit or call_sql.")
         expression = as_expression(value)
         for called in expression._functions:
             self._environment._session.declare_for_expressions(called)
-        return expression._sql
+        return expression
 
     def _items(self, fields: Iterable[Any], replacements: Mapping[str, str] | None = None) -> str:
         items = []
-        for index, field in enumerate(fields):
+        for index, field in enumerate(self._expanded(fields)):
             sql = replaced(self._sql_of(field), replacements or {})
             name = next(iter(as_expression(field)._names), f"_c{index}")
             items.append(sql if sql == "*" else f"{sql} AS {quoted(name)}")
@@ -144,7 +160,7 @@ class Table:
 
     def add_or_replace_columns(self, *fields: Expression) -> Table:
         columns = {name: col(name) for name in self._names()}
-        for field in fields:
+        for field in self._expanded(fields):
             columns[next(iter(field._names), f"_c{len(columns)}")] = field
         return self.select(*columns.values())
 
@@ -157,13 +173,16 @@ class Table:
         return self.select(*(col(name) for name in self._names() if quoted(name) not in dropped))
 
     def _by_column(self, fields: Sequence[Expression]) -> dict[str, Expression]:
-        found = {self._sql_of(field): field for field in fields}
+        found = {self._sql_of(field): field for field in self._expanded(fields)}
         for unknown in found.keys() - map(quoted, self._names()):
             raise ValueError(f"{unknown} is no column of the table, which has {names(self._names())}")
         return found
 
     def group_by(self, *fields: Expression) -> GroupedTable:
         return GroupedTable(self, fields)
+
+    def aggregate(self, func: Expression | UserDefinedFunctionWrapper) -> AggregatedTable:
+        return self.group_by().aggregate(func)
 
     def window(self, window: GroupWindow) -> GroupWindowedTable:
         return GroupWindowedTable(self, window)
@@ -174,7 +193,7 @@ class Table:
     def _join(self, kind: str, right: Table, predicate: Expression | None) -> Table:
         if shared := set(self._names()) & set(right._names()):
             raise ValueError(f"both tables have the columns {names(sorted(shared))}: rename those of one")
-        condition = "TRUE" if predicate is None else self._sql_of(predicate)
+        condition = "TRUE" if predicate is None else self._sql_of(predicate, right)
         sides = f"{self._from()} AS `$l` {kind} JOIN {right._from(self)} AS `$r`"
         return self._then(f"SELECT * FROM {sides} ON {condition}")
 
@@ -193,7 +212,8 @@ class Table:
     def _join_lateral(self, kind: str, func: Any, predicate: Expression | None) -> Table:
         call = self._called(func)
         columns = f" ({names(call._names)})" if call._names else ""
-        lateral = f"LATERAL TABLE({self._sql_of(call)}) AS `$r`{columns}"
+        outermost = call._functions[-1] if call._functions else None
+        lateral = f"LATERAL TABLE({self._sql_of(call, lateral=outermost)}) AS `$r`{columns}"
         condition = "TRUE" if predicate is None else self._sql_of(predicate)
         return self._then(f"SELECT * FROM {self._from()} AS `$l` {kind} JOIN {lateral} ON {condition}")
 
@@ -263,22 +283,8 @@ class Table:
 
     def to_pandas(self) -> Any:
         """The rows that remain when all changes are applied."""
-        import pandas  # type: ignore[import-untyped,import-not-found,unused-ignore]
-
-        rows = self.execute()._final_rows()
-        kinds = [parse(data_type).kind for data_type in self._schema.get_field_data_types()]
-        columns = {}
-        for position, (name, kind) in enumerate(zip(self._names(), kinds, strict=True)):
-            values = [row[position] for row in rows]
-            columns[name] = pandas.Series(values, dtype=_dtype(kind, values))
-        return pandas.DataFrame(columns)
-
-
-def _dtype(kind: str, values: Sequence[Any]) -> str | None:
-    """That of PyFlink, where integers with nulls become floats, unless a float would change one of them."""
-    if kind in _INTEGER_DTYPES and None in values:
-        return "float64" if all(value is None or abs(value) <= 2**53 for value in values) else "Int64"
-    return (_INTEGER_DTYPES | _FLOAT_DTYPES).get(kind)
+        result = self.execute()
+        return _pandas.frame(self._schema, result._final_rows(), result._zone)
 
 
 class _Slice(Table):
@@ -316,7 +322,15 @@ class _Slice(Table):
         return self._then(query)
 
 
-@lacks(_IN_SQL, "aggregate", "flat_aggregate")
+class AggregatedTable:
+    def __init__(self, table: Table) -> None:
+        self._table = table
+
+    def select(self, *fields: Any) -> Table:
+        return self._table.select(*fields)
+
+
+@lacks(_IN_SQL, "flat_aggregate")
 class GroupedTable:
     def __init__(self, table: Table, keys: Sequence[Expression]) -> None:
         self._table = table
@@ -325,15 +339,30 @@ class GroupedTable:
     def select(self, *fields: Any) -> Table:
         return self._select(fields, list(map(self._table._sql_of, self._keys)), {})
 
+    def aggregate(self, func: Expression | UserDefinedFunctionWrapper) -> AggregatedTable:
+        """It has the keys, and a column for each field of the result."""
+        call = self._table._called(func)
+        rows = self.select(*self._keys, call.alias(_RESULT))
+        fields = rows._schema._fields_of(_RESULT)
+        values = [col(_RESULT).get(name) for name in fields] or [col(_RESULT)]
+        given = call._names or fields or ["f0"]
+        if len(given) != len(values):
+            raise ValueError(f"the aggregate has {len(values)} fields, and got {len(given)} names")
+        named = (value.alias(name) for value, name in zip(values, given, strict=True))
+        return AggregatedTable(rows.select(*map(col, rows._names()[:-1]), *named))
+
     def _select(self, fields: Sequence[Any], keys: Sequence[str], replacements: dict[str, str]) -> Table:
+        grouping = f" GROUP BY {', '.join(keys)}" if keys else ""
+        return self._table._then(f"SELECT {self._items(fields, replacements)} FROM {self._table._from()}{grouping}")
+
+    def _items(self, fields: Sequence[Any], replacements: dict[str, str]) -> str:
         table = self._table
         aliased = {quoted(key._names[0]): key for key in self._keys if key._names}
         fields = [aliased.get(table._sql_of(field), field) for field in fields]
         # Within an expression, as in an aggregate, the name of a column means that column.
         columns = set(map(quoted, table._names()))
-        replacements = {name: key._sql for name, key in aliased.items() if name not in columns} | replacements
-        grouping = f" GROUP BY {', '.join(keys)}" if keys else ""
-        return table._then(f"SELECT {table._items(fields, replacements)} FROM {table._from()}{grouping}")
+        replacements = {name: table._sql_of(key) for name, key in aliased.items() if name not in columns} | replacements
+        return table._items(fields, replacements)
 
 
 class GroupWindowedTable:
@@ -345,6 +374,7 @@ class GroupWindowedTable:
         return WindowGroupedTable(self._table, fields, self._window)
 
 
+@lacks("Call the function in select.", "aggregate")
 class WindowGroupedTable(GroupedTable):
     def __init__(self, table: Table, keys: Sequence[Expression], window: GroupWindow) -> None:
         super().__init__(table, keys)
@@ -355,9 +385,28 @@ class WindowGroupedTable(GroupedTable):
         keys = list(map(self._table._sql_of, self._keys))
         if alias._sql not in keys:
             raise ValueError("group_by needs the alias of the window among its fields")
+        if self._window._counts_rows():
+            return self._select_counted(fields, [key for key in keys if key != alias._sql])
         keys = [self._window._call() if key == alias._sql else key for key in keys]
         calls = {window_property(alias, name): self._window._call(f"_{name.upper()}") for name in WINDOW_PROPERTIES}
         return self._select(fields, keys, calls)
+
+    def _select_counted(self, fields: Sequence[Any], keys: Sequence[str]) -> Table:
+        """A window of rows is the match of a pattern that any row fits."""
+        table = self._table
+        items = self._items(fields, {})
+        if any(window_property(col(self._window._alias or ""), name) in items for name in WINDOW_PROPERTIES):
+            raise TableException("A window of rows has no start, end or time: select the min or max of a column.")
+        if any(called._is_aggregate() for field in fields for called in as_expression(field)._functions):
+            refuse("aggregates in Python over windows of rows", "Use count_window of a stream.")
+        # Unlike a pattern, this refuses a column that is neither a key nor aggregated.
+        columns = self._select([*fields, Expression("COUNT(*)", (_RESULT,))], keys, {})._names()[:-1]
+        key_names = [f"$key{position}" for position in range(len(keys))]
+        keyed = "".join(f", {key} AS {quoted(name)}" for key, name in zip(keys, key_names, strict=True))
+        partition = f"PARTITION BY {names(key_names)} " if keys else ""
+        match = f"{partition}ORDER BY {self._window._time} MEASURES {items} {self._window._pattern()}"
+        rows = f"(SELECT *{keyed} FROM {table._from()})"
+        return table._then(f"SELECT {names(columns)} FROM {rows} MATCH_RECOGNIZE ({match})")
 
 
 class OverWindowedTable:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import dataclasses
 import datetime
 import decimal
 import itertools
@@ -13,7 +14,7 @@ import zoneinfo
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Any
 
-from weir._sql_types import parse
+from weir._sql_types import SqlType, parse
 
 from pyflink._job import config as keys
 from pyflink._job import running
@@ -26,7 +27,7 @@ from pyflink.common.typeinfo import TupleTypeInfo, Types
 from pyflink.common.types import Row, RowKind, field_names, make_row
 from pyflink.datastream.data_stream import DataStream
 from pyflink.datastream.stream_execution_environment import StreamExecutionEnvironment
-from pyflink.table import _streams
+from pyflink.table import _pandas, _streams
 from pyflink.table._session import UNNAMED, Session
 from pyflink.table._sql_text import field_values, names, qualified, quoted, typed_literal
 from pyflink.table.catalog import Catalog
@@ -40,10 +41,13 @@ from pyflink.table.table_config import TableConfig
 from pyflink.table.table_descriptor import TableDescriptor
 from pyflink.table.table_result import TableResult
 from pyflink.table.table_schema import TableSchema
-from pyflink.table.udf import UserDefinedFunctionWrapper
+from pyflink.table.types import DataType, DataTypes
+from pyflink.table.udf import AggregateFunction, UserDefinedFunctionWrapper, udaf
 from pyflink.util.exceptions import TableException
 
 __all__ = ["StreamTableEnvironment", "TableEnvironment"]
+
+_Function = UserDefinedFunctionWrapper | AggregateFunction[Any, Any]
 
 # A datetime is also a date, and a bool also an int.
 _INFERRED_TYPES: dict[type, str] = {
@@ -161,7 +165,8 @@ class TableEnvironment:
         columns = result["columns"]
         schema = TableSchema([column["name"] for column in columns], [column["type"] for column in columns])
         text_width = int(self._settings().get("table.display.max-column-width", 0))
-        return TableResult(schema, decoded(), client, job["is_batch"] and not result["is_updating"], text_width)
+        is_final = job["is_batch"] and not result["is_updating"]
+        return TableResult(schema, decoded(), client, is_final, text_width, zone)
 
     def _attach(self, statement: str) -> None:
         job = self._session.run(statement)[-1]["job"]
@@ -195,6 +200,7 @@ class TableEnvironment:
                 return self.from_elements([(value,) for value in rows], f"ROW<`value` {schema}>")
         else:
             row_type = parse(_inferred_row_type(rows, schema or ()))
+        row_type = _with_milliseconds(row_type, rows)
         written = []
         for row in rows or [[None] * len(row_type.names)]:
             values = field_values(row, row_type.names)
@@ -208,8 +214,21 @@ class TableEnvironment:
     def from_pandas(self, pdf: Any, schema: str | Sequence[str] | None = None, splits_num: int = 1) -> Table:
         rows = pdf.astype(object).where(pdf.notna(), None).itertuples(index=False, name=None)
         # Cells may be arrays or numbers of NumPy.
-        plain = ([cell.tolist() if hasattr(cell, "tolist") else cell for cell in row] for row in rows)
-        return self.from_elements(plain, schema or list(map(str, pdf.columns)))
+        plain = [[cell.tolist() if hasattr(cell, "tolist") else cell for cell in row] for row in rows]
+        if isinstance(schema, str):
+            return self.from_elements(plain, schema)
+        field_names = list(map(str, pdf.columns))
+        if schema and isinstance(schema[0], DataType):
+            types = list(schema)
+        else:
+            field_names[: len(schema or ())] = schema or ()
+            types = [
+                _pandas.sql_type(dtype) or _inferred_type(row[position] for row in plain)
+                for position, dtype in enumerate(pdf.dtypes)
+            ]
+        if not len(field_names) == len(types) == len(pdf.columns):
+            raise ValueError(f"the frame has {len(pdf.columns)} columns, and the schema {len(schema or ())}")
+        return self.from_elements(plain, DataTypes.ROW(list(map(DataTypes.FIELD, field_names, types))))
 
     def create_temporary_table(self, path: str, descriptor: TableDescriptor, ignore_if_exists: bool = False) -> None:
         self._create("TEMPORARY TABLE", path, descriptor._definition(), ignore_if_exists)
@@ -240,15 +259,15 @@ class TableEnvironment:
         table = _streams.stream_table(self._graph, data_stream._stream, fields, is_changelog)
         self._create("TEMPORARY TABLE", name, table.definition, False)
         self._stream_tables[table.key] = table
-        return self.from_path(name)
+        return Table(self, f"SELECT {names(table.columns)} FROM {quoted(name)}")
 
-    def create_temporary_system_function(self, name: str, function: UserDefinedFunctionWrapper) -> None:
-        self._session.declare("TEMPORARY SYSTEM", qualified(name), function)
+    def create_temporary_system_function(self, name: str, function: _Function) -> None:
+        self._session.declare("TEMPORARY SYSTEM", qualified(name), _wrapped(function))
 
     register_function = create_temporary_system_function
 
-    def create_temporary_function(self, path: str, function: UserDefinedFunctionWrapper) -> None:
-        self._session.declare("TEMPORARY", qualified(path), function)
+    def create_temporary_function(self, path: str, function: _Function) -> None:
+        self._session.declare("TEMPORARY", qualified(path), _wrapped(function))
 
     def _drop(self, kind: str, path: str) -> bool:
         """Returns whether there was something to drop."""
@@ -375,6 +394,12 @@ class StreamTableEnvironment(TableEnvironment):
         return self.to_changelog_stream(table).map(_flagged, Types.TUPLE([Types.BOOLEAN(), type_info]))
 
 
+def _wrapped(function: _Function) -> UserDefinedFunctionWrapper:
+    """An aggregate that states its result's type needs no `udaf`."""
+    wrapper: UserDefinedFunctionWrapper = udaf(function) if isinstance(function, AggregateFunction) else function
+    return wrapper
+
+
 def _unnamed(row: Row) -> Row:
     return Row(*row)
 
@@ -413,6 +438,21 @@ def _time_zone(name: str) -> datetime.tzinfo:
         return zoneinfo.ZoneInfo(name)
     distance = datetime.timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
     return datetime.timezone(-distance if offset[1] == "-" else distance)
+
+
+def _with_milliseconds(of: SqlType, values: Iterable[Any]) -> SqlType:
+    """The type that holds these values as Flink does, where every `TIME` has milliseconds."""
+    present = [value for value in values if value is not None]
+    if of.kind == "TIME" and of.numbers[0] < 3 and any(getattr(value, "microsecond", 0) for value in present):
+        return SqlType("TIME", (3,))
+    if not of.parts or "TIME(" not in str(of):
+        return of
+    if of.kind == "ROW":
+        members: Iterable[Any] = (field_values(value, of.names) for value in present)
+    else:
+        members = (entry for value in present for entry in (value.items() if of.kind == "MAP" else zip(value)))
+    columns = itertools.zip_longest([None] * len(of.parts), *members)
+    return dataclasses.replace(of, parts=tuple(map(_with_milliseconds, of.parts, columns)))
 
 
 def _inferred_row_type(rows: Sequence[Any], given_names: Sequence[str]) -> str:

@@ -58,8 +58,10 @@ class TableResult:
         job: JobClient | None = None,
         is_batch: bool = False,
         text_width: int | None = None,
+        zone: datetime.tzinfo = datetime.timezone.utc,
     ) -> None:
-        """Only the rows of a query are a generator."""
+        """Only the rows of a query are a generator. Their instants are local times of `zone`."""
+        self._zone = zone
         self._kind = ResultKind.SUCCESS_WITH_CONTENT if schema else ResultKind.SUCCESS
         self._schema = schema or TableSchema(["result"], ["STRING"])
         self._rows = rows if schema else [Row(result="OK")]

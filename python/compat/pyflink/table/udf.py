@@ -11,12 +11,14 @@ from typing import Any
 
 from weir import _pyflink
 from weir._pyflink import TableAggregateFunction, udtaf
+from weir._sql_types import row_of
 from weir.aggregates import A as ACC  # noqa: F401
-from weir.aggregates import AggregateFunction, T  # noqa: F401
+from weir.aggregates import Aggregate, AggregateFunction, T  # noqa: F401
 from weir.functions import Function, FunctionContext, ScalarFunction, TableFunction
 
 from pyflink._unbuilt import stand_in
 from pyflink.table.expression import Expression, function
+from pyflink.util.exceptions import TableException
 
 __all__ = [
     "AggregateFunction",
@@ -52,8 +54,26 @@ class UserDefinedFunctionWrapper:
         self._aliases: tuple[str, ...] = ()
 
     def __call__(self, *arguments: Any) -> Expression:
-        call = function(self._name, *arguments)
-        return Expression(call._sql, self._aliases, (*call._functions, self))
+        return function(self._name, *arguments)._with(self._aliases, self)
+
+    def _is_aggregate(self) -> bool:
+        return isinstance(self._declared, Aggregate)
+
+    def _as_scalar(self) -> UserDefinedFunctionWrapper:
+        """Outside a lateral join, Flink calls a table function for one value: the row that it returns."""
+        _, code, arguments = self._declaration
+        if inspect.isgeneratorfunction(self._declared.func):
+            raise TableException("A table function that yields its rows needs join_lateral or flat_map.")
+        result = self._declared.signature.result
+        row = result if result.kind == "ROW" else row_of([result])
+        declared = {key: value for key, value in arguments.items() if key != "result_types"}
+        declared["result_type"] = str(row)
+        # A new wrapper would take a number, and so rename the functions that follow.
+        scalar = copy(self)
+        scalar._declared = _pyflink.udf(code, **declared)
+        scalar._declaration = (_pyflink.udf, code, declared)
+        scalar._name = f"{self._name}_row"
+        return scalar
 
     def alias(self, *alias_names: str) -> UserDefinedFunctionWrapper:
         aliased = copy(self)

@@ -1,10 +1,11 @@
-"""The windows of `Table.window` and `Table.over_window`, which become the group windows and the `OVER` of SQL."""
+"""The windows of `Table.window` and `Table.over_window`, which become group windows, patterns and `OVER` in SQL."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from pyflink._unbuilt import refuse
 from pyflink.table.expression import Expression, RowCount
 from pyflink.table.expressions import CURRENT_RANGE, UNBOUNDED_RANGE
 
@@ -30,6 +31,22 @@ class GroupWindow:
 
     def _call(self, suffix: str = "") -> str:
         return f"{self._function}{suffix}({', '.join(map(str, (self._time, *self._intervals)))})"
+
+    def _counts_rows(self) -> bool:
+        return any(isinstance(interval, RowCount) for interval in self._intervals)
+
+    def _pattern(self) -> str:
+        """Of a window of rows: the clauses of `MATCH_RECOGNIZE` that follow its measures."""
+        counts = [int(str(of)) if isinstance(of, RowCount) and str(of).isdecimal() else 0 for of in self._intervals]
+        if self._function == "SESSION" or 0 in counts:
+            raise ValueError("only Tumble and Slide count rows, and then need a positive row_interval for each length")
+        slide, size = counts[0], counts[-1]
+        if slide > size:
+            refuse("windows of rows with gaps between them", "Use count_window of a stream.")
+        if slide == size:
+            return f"AFTER MATCH SKIP PAST LAST ROW PATTERN (`$own`{{{size}}}) DEFINE `$own` AS TRUE"
+        pattern = f"`$own`{{{slide}}} `$shared`{{{size - slide}}}"
+        return f"AFTER MATCH SKIP TO FIRST `$shared` PATTERN ({pattern}) DEFINE `$own` AS TRUE"
 
 
 class Tumble:
