@@ -8,7 +8,7 @@ import pyarrow as pa
 from test_aggregates import call
 from test_functions import evaluate
 
-from weir import udaf, udf, udtf
+from weir import _pyflink, udaf, udf, udtf
 from weir._evaluate import Evaluator
 
 
@@ -79,6 +79,13 @@ class Pandas(unittest.TestCase):
         hours = Evaluator(of_series(lambda x: x.dt.hour, "INT"), "GMT+05:30", ["TIMESTAMP_LTZ(3)"])
         batch = pa.record_batch([pa.array([0, None], pa.timestamp("us", "UTC"))], names=["at"])
         self.assertEqual(hours.evaluate(batch).columns[0].to_pylist(), [5, None])
+
+    def test_arrays_of_a_pyflink_function_are_those_of_numpy(self):
+        twice = _pyflink.udf(lambda x: x.map(lambda a: a * 2, "ignore"), result_type="ARRAY<INT>", func_type="pandas")
+        self.assertEqual(evaluate(twice, pa.array([[1, 2], None, []])), ([[[2, 4], None, []]], None, {}))
+        same = _pyflink.udf(lambda x: x, result_type="ARRAY<ARRAY<BIGINT>>", func_type="pandas")
+        nested = [[[2**53 + 1, None], None, [1]]]
+        self.assertEqual(evaluate(same, pa.array(nested)), ([nested], None, {}))
 
     def test_table_function_returns_lists(self):
         f = udtf(lambda text: text.str.split(), result_types="STRING", func_type="pandas")

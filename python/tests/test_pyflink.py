@@ -67,6 +67,11 @@ class PyFlink(unittest.TestCase):
         self.assertEqual(load(head + "class Top(Base): ...\nf = udf(abs, 'INT', 'INT')")(-1), 1)
         self.assertRaisesRegex(_bundle.Refused, "UNNEST", load, head + "f = udtaf(Base())")
 
+    def test_context_names_its_task_and_says_what_it_does_not_know(self):
+        context = FunctionContext(3, task_name="scores")
+        self.assertEqual((context.get_task_name(), context.get_index_of_this_subtask()), ("scores", 3))
+        self.assertRaisesRegex(NotImplementedError, "parallelism", context.get_number_of_parallel_subtasks)
+
     def test_job_parameters_are_read_in_both_forms(self):
         for text in ["a:1, url:'http://h,''x'''", "{a: 1, url: \"http://h,'x'\"}", "a:1,\"url:'http://h,''x'''\""]:
             get = FunctionContext(0, text).get_job_parameter

@@ -49,7 +49,7 @@ def main(task: dict[str, Any], directory: Path) -> None:
         return
     try:
         if evaluator.function.open:
-            evaluator.function.open(FunctionContext(task["subtask_index"], task["job_parameters"]))
+            evaluator.function.open(FunctionContext(task["subtask_index"], task["job_parameters"], task["uid"]))
     except Exception as error:
         _send(replies, {"error": f"`open` raised {_bundle.explain(error)}", "is_transient": True})
         return

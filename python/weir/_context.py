@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import warnings
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NoReturn
 
 _QUOTED = "(?:'[^']*')+|(?:\"[^\"]*\")+"
 # An apostrophe within a word quotes nothing.
@@ -46,6 +46,23 @@ class FunctionContext:
     subtask_index: int
     # As `pipeline.global-job-parameters` has them.
     job_parameters: str = ""
+    # The uid of its operator.
+    task_name: str = ""
+
+    def get_index_of_this_subtask(self) -> int:
+        return self.subtask_index
+
+    def get_task_name(self) -> str:
+        return self.task_name
+
+    def get_task_name_with_subtasks(self) -> NoReturn:
+        raise NotImplementedError(
+            "Weir tells a function neither its parallelism nor its attempt: use get_task_name and "
+            "get_index_of_this_subtask, or pass the number in pipeline.global-job-parameters"
+        )
+
+    get_number_of_parallel_subtasks = get_max_number_of_parallel_subtasks = get_task_name_with_subtasks
+    get_attempt_number = get_task_name_with_subtasks
 
     def get_job_parameter(self, key: str, default_value: str | None = None) -> str | None:
         """The value of a key of `pipeline.global-job-parameters`."""

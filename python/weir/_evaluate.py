@@ -125,7 +125,9 @@ class Evaluator:
             column.view(pa.timestamp("us")) if of.kind == "TIMESTAMP" else column
             for of, column in zip(types, batch.columns, strict=True)
         ]
-        return list(map(_series, types, columns)) if self.function.func_type == "pandas" else columns
+        if self.function.func_type != "pandas":
+            return columns
+        return list(map(_series_of_pyflink if self.function.is_for_pyflink else _series, types, columns))
 
     def _per_batch(self, batch: pa.RecordBatch) -> tuple[list[Any] | pa.Array, Failures]:
         """Calls the function once. Returns a column if that has the right type, and else the values."""
@@ -247,6 +249,23 @@ def _series(of: SqlType, column: pa.Array) -> Any:
     if column.null_count and (nullable := _NULLABLE.get(column.type)):
         return column.to_pandas(types_mapper=lambda _: pandas.api.types.pandas_dtype(nullable))
     return column.to_pandas()
+
+
+def _series_of_pyflink(of: SqlType, column: pa.Array) -> Any:
+    """Its arrays are those of NumPy. Each is converted alone, so that a null in another row changes no dtype."""
+    if of.kind != "ARRAY":
+        return _series(of, column)
+    arrays = (row.values if row.is_valid else None for row in column)
+    cells = [None if items is None else _array(of.parts[0], items) for items in arrays]
+    return importlib.import_module("pandas").Series(cells, dtype=object)
+
+
+def _array(of: SqlType, items: pa.Array) -> Any:
+    if of.kind == "ARRAY":
+        return _series_of_pyflink(of, items).to_numpy(copy=True)
+    if pa.types.is_floating(items.type) or (items.type in _NULLABLE and not items.null_count):
+        return items.to_numpy(zero_copy_only=False, writable=True)
+    return importlib.import_module("numpy").fromiter(to_values(of, items), object)
 
 
 def _frame_rows(of: SqlType, frame: Any) -> list[Any]:

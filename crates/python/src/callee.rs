@@ -73,6 +73,7 @@ impl PythonCallee {
             "time_zone": function.runtime.time_zone,
             "argument_types": function.argument_types,
             "job_parameters": function.runtime.job_parameters,
+            "uid": context.uid.as_str(),
             "subtask_index": context.subtask.0,
             "is_local": is_local,
         });
