@@ -163,8 +163,11 @@ impl ReportWatch {
         let shares = BadShares::of_reports(&reported);
         let suspects = std::mem::take(&mut self.suspects);
         for (step, share) in shares.since(&self.shares_when_well).0 {
-            if !share.is_mostly_bad() {
-                self.shares_when_well.0.insert(step.clone(), shares.0[&step]);
+            let counts = shares.0[&step];
+            // A region that restarts alone goes back to the counts of a checkpoint, which hides good rows.
+            let has_fallen = self.shares_when_well.0.get(&step).is_some_and(|well| counts.is_behind(*well));
+            if has_fallen || !share.is_mostly_bad() {
+                self.shares_when_well.0.insert(step, counts);
             } else if watched.contains(&step) && share.stops_stream(&step, plan) {
                 if suspects.contains(&step) {
                     return Some(reported_failure(step, share, &reported));
@@ -226,6 +229,10 @@ impl Share {
     /// A source receives nothing, and a window rejects results long after it has received their rows.
     fn all(self) -> u64 {
         self.received.max(self.emitted.saturating_add(self.bad))
+    }
+
+    fn is_behind(self, earlier: Share) -> bool {
+        self.received < earlier.received || self.emitted < earlier.emitted
     }
 
     fn is_mostly_bad(self) -> bool {

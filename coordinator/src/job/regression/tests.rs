@@ -185,7 +185,7 @@ fn bad_records_of_a_quiet_stream_add_up_until_good_ones_outnumber_them() {
 }
 
 /// When a stream without checkpoints fails, if its source `in` has these bad and good records every 5 s.
-fn second_of_failure(rate: i64, records: &[(u64, u64)]) -> Option<u64> {
+fn second_of_failure(rate: i64, records: &[(u64, i64)]) -> Option<u64> {
     let mut plan = chain(&[]);
     plan.vertices[0].parallelism = 1;
     plan.vertices[0].operators[0].settings.insert("rate".to_owned(), Value::Integer(rate));
@@ -194,7 +194,7 @@ fn second_of_failure(rate: i64, records: &[(u64, u64)]) -> Option<u64> {
     let mut counters = v1::OperatorMetrics { operator: "in".to_owned(), ..v1::OperatorMetrics::default() };
     (1u64..).zip(records).find_map(|(round, (bad, good))| {
         counters.bad_records += bad;
-        counters.records_out += good;
+        counters.records_out = counters.records_out.saturating_add_signed(*good);
         let now = Duration::from_secs(5 * round);
         watch.judge(std::iter::once(&counters), &plan, &["in".into()], now).map(|_| now.as_secs())
     })
@@ -207,6 +207,12 @@ fn stream_without_checkpoints_fails_when_most_records_stay_bad() {
     assert_eq!(second_of_failure(0, &[(100, 1000); 12]), None);
     // The first report has come between the bad records of a batch and its rows.
     assert_eq!(second_of_failure(0, &[(20, 0), (0, 80), (0, 0)]), None);
+}
+
+#[test]
+fn counts_that_fall_with_a_restarted_region_hide_no_good_records() {
+    assert_eq!(second_of_failure(0, &[(0, 90_000), (1, -40_000), (10, 5000), (1, 5000), (1, 5000)]), None);
+    assert_eq!(second_of_failure(0, &[(0, 90_000), (1, -40_000), (20, 5), (0, 0)]), Some(20));
 }
 
 #[test]
