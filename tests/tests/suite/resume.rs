@@ -123,6 +123,9 @@ fn submit(systems: &Systems, run: &Run, input: Input, start: (u64, Option<&str>)
     std::fs::write(&file, run.text(input)).expect("write the job");
     let mut arguments = vec![file.as_str(), "-p", &parallelism];
     arguments.extend(start.1.iter().flat_map(|savepoint| ["-s", savepoint]));
+    // The last start of an endless job lowers the bound of its filter, which no earlier row has reached.
+    let is_changed = start.1.is_some() && input.ids != input.source_rows;
+    arguments.extend(is_changed.then_some("--from-now-on"));
     systems.cluster.submit(&arguments, &[])
 }
 
