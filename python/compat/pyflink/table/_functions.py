@@ -17,6 +17,7 @@ from pyflink._job.running import JOB_FILE_VARIABLE
 from pyflink._runtime import pickling
 from pyflink.table.udf import UserDefinedFunctionWrapper
 
+# By this the planner knows the functions that take instants in the zone of the session.
 _PREFIX = "pyflink_udf_"
 # It must not depend on where the program runs, since `weir apply` compares its hash.
 _MODULE = """\
