@@ -24,6 +24,7 @@ class Expressions(unittest.TestCase):
         self.assertEqual(str(text.like("a!%", escape="!")), "(`s` LIKE 'a!%' ESCAPE '!')")
         self.assertEqual(str(text.cast(DataTypes.VARCHAR(4))), "CAST(`s` AS VARCHAR(4))")
         self.assertEqual(str(col("n").seconds), "(`n` * INTERVAL '1' SECOND)")
+        self.assertEqual(str(expressions.lead(text, default="").over(col("w"))), "LEAD(`s`, 1, '') OVER `w`")
         self.assertRaises(TypeError, text.if_null, "a", "b")
 
     def test_plus_goes_by_the_types_of_both_sides(self):

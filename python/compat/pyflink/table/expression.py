@@ -468,7 +468,8 @@ class Expression:
         fields = scope.fields_of(self._sql_in(scope))
         if not 0 <= index < len(fields):
             raise ValueError(f"{self._sql} has {len(fields)} fields, and none at the position {index}")
-        return self.get(fields[index])
+        field = self.get(fields[index])
+        return field.alias(f"{self._names[0]}$_{index}") if self._names else field
 
     @property
     def flatten(self) -> Expression:
