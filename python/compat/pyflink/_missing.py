@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from operator import attrgetter
 from types import ModuleType
 from typing import Any
 
@@ -172,6 +173,97 @@ LACKED = {
         "capture_java_exception convert_py4j_exception exception_mapping install_exception_handler install_py4j_hooks",
     ),
 }
+_CONVERSIONS = "need_conversion to_internal_type from_internal_type"
+_SQL_CONVERSIONS = "need_conversion to_sql_type from_sql_type"
+_NO_EFFECT = "Remove the call: Weir has no such setting."
+_BY_BUILDER = "Begin with for_row_format."
+_SHOW = "Use CREATE, ALTER, DROP, SHOW and DESCRIBE in `execute_sql`."
+# The same for the members of classes, by module and class.
+LACKED_MEMBERS = {
+    "common.configuration": {"Configuration": ("Split the text yourself.", "parse_list_value")},
+    "common.restart_strategy": {
+        "RestartStrategies": (
+            "Use fixed_delay_restart and its like.",
+            ("NoRestartStrategyConfiguration FixedDelayRestartStrategyConfiguration "
+             "FailureRateRestartStrategyConfiguration FallbackRestartStrategyConfiguration"),
+        ),
+    },
+    "common.serialization": {"RowDataBulkWriterFactory": (_INTERNAL, "get_row_type")},
+    "common.typeinfo": {
+        "TypeInformation": (_INTERNAL, _CONVERSIONS),
+        "BasicTypeInfo": (
+            "Use Types.STRING() and its like.",
+            " ".join(
+                f"{kind}_TYPE_INFO"
+                for kind in "STRING BOOLEAN BYTE SHORT INT LONG FLOAT DOUBLE CHAR BIG_INT BIG_DEC INSTANT".split()
+            ),
+        ),
+    },
+    "datastream.checkpoint_storage": {
+        "JobManagerCheckpointStorage": (_NO_EFFECT, "get_max_state_size"),
+        "FileSystemCheckpointStorage": (_NO_EFFECT, "get_min_file_size_threshold get_write_buffer_size"),
+    },
+    "datastream.connectors.file_system": {
+        "FileSink": (_BY_BUILDER, "get_transformer BaseBuilder RowFormatBuilder BulkFormatBuilder"),
+        "StreamingFileSink": (_BY_BUILDER, "DefaultRowFormatBuilder DefaultBulkFormatBuilder"),
+    },
+    "datastream.connectors.kafka": {"KafkaSink": (_INTERNAL, "get_transformer")},
+    "datastream.data_stream": {"KeyedStream": (_INTERNAL, "AccumulateType")},
+    "datastream.state": {"StateTtlConfig": (_NO_EFFECT, "get_cleanup_strategies CleanupStrategies")},
+    "datastream.state_backend": {
+        "EmbeddedRocksDBStateBackend": (
+            _NO_EFFECT,
+            ("get_db_storage_paths is_incremental_checkpoints_enabled get_predefined_options get_options "
+             "get_number_of_transfer_threads"),
+        ),
+    },
+    "datastream.window": {
+        "TimeWindowSerializer": (_INTERNAL, "serialize deserialize"),
+        "CountWindowSerializer": (_INTERNAL, "serialize deserialize"),
+        "GlobalWindowSerializer": (_INTERNAL, "serialize deserialize"),
+        "ContinuousEventTimeTrigger": (_INTERNAL, "register_next_fire_timestamp"),
+        "ContinuousProcessingTimeTrigger": (_INTERNAL, "register_next_fire_timestamp"),
+    },
+    "table.catalog": {
+        "Catalog": (
+            _SHOW,
+            ("list_materialized_tables get_partition partition_exists create_partition drop_partition alter_partition "
+             "list_procedures get_procedure alter_function list_models get_model model_exists drop_model rename_model "
+             "create_model alter_model get_table_statistics get_table_column_statistics get_partition_statistics "
+             "bulk_get_partition_statistics get_partition_column_statistics bulk_get_partition_column_statistics "
+             "alter_table_statistics alter_table_column_statistics alter_partition_statistics "
+             "alter_partition_column_statistics"),
+        ),
+        "ObjectPath": ("Compare what get_full_name returns.", "compare_to"),
+    },
+    "table.environment_settings": {
+        "EnvironmentSettings": (
+            "Use get_current_catalog and get_current_database.",
+            "get_built_in_catalog_name get_built_in_database_name",
+        ),
+    },
+    "table.schema": {"Schema.Builder": ("Use from_row_data_type.", "from_resolved_schema")},
+    "table.statement_set": {"StatementSet": ("Use add_insert, and print what explain returns.", "add print_explain")},
+    "table.table": {
+        "Table": (
+            "Use explain, or to_changelog_stream and from_changelog_stream.",
+            "print_explain to_changelog from_changelog",
+        ),
+    },
+    "table.table_config": {"TableConfig": ("Use get_configuration.", "get_max_generated_code_length to_map")},
+    "table.table_environment": {
+        "TableEnvironment": (
+            _SHOW,
+            ("list_full_modules list_materialized_tables list_models list_temporary_models drop_temporary_model "
+             "drop_model"),
+        ),
+    },
+    "table.table_schema": {"TableSchema": ("Use TableSchema(names, types).", "copy builder Builder")},
+    "table.types": {
+        "DataType": (_INTERNAL, f"type_name {_SQL_CONVERSIONS}"),
+        "RowField": (_INTERNAL, _SQL_CONVERSIONS),
+    },
+}
 # Programs import a class from any module of PyFlink that uses it. These have the classes that others use.
 _HOMES = [
     "common",
@@ -234,6 +326,12 @@ def _complete(module: ModuleType) -> None:
     vars(module)["__getattr__"] = find
 
 
+def _complete_classes(module: ModuleType) -> None:
+    for path, (way, names) in LACKED_MEMBERS.get(module.__name__.removeprefix("pyflink."), {}).items():
+        for name in names.split():
+            setattr(attrgetter(path)(module), name, _unbuilt.stand_in(module.__name__, f"{path}.{name}", way))
+
+
 def _is_api(name: str, member: Any, module: ModuleType) -> bool:
     home = str(getattr(member, "__module__", module.__name__))
     is_ours = home.startswith("pyflink.") and not home.startswith(("pyflink._job", "pyflink._runtime"))
@@ -247,6 +345,7 @@ class _BuiltLoader(SourceFileLoader):
         if "__all__" not in vars(module):
             vars(module)["__all__"] = [name for name, member in vars(module).items() if _is_api(name, member, module)]
         _complete(module)
+        _complete_classes(module)
 
 
 class _Importer:

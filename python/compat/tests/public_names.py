@@ -27,23 +27,28 @@ def public_names(source):
             yield from (alias.name for alias in node.names if alias.name[0].isupper() and not alias.asname)
 
 
-def main():
-    (package,) = Path(sys.argv[1]).glob("lib/*/site-packages/pyflink")
-    count = 0
-    missing = []
+def modules_of(environment):
+    """The name and the source of each module of the API."""
+    (package,) = environment.glob("lib/*/site-packages/pyflink")
     for path in sorted(package.rglob("*.py")):
         parts = [part for part in path.relative_to(package.parent).with_suffix("").parts if part != "__init__"]
-        if not NO_API.isdisjoint(parts):
-            continue
-        names = sorted({name for name in public_names(path.read_text()) if not name.startswith("_")})
+        if NO_API.isdisjoint(parts):
+            yield ".".join(parts), path.read_text()
+
+
+def main():
+    count = 0
+    missing = []
+    for module_name, source in modules_of(Path(sys.argv[1])):
+        names = sorted({name for name in public_names(source) if not name.startswith("_")})
         count += len(names)
         try:
-            module = importlib.import_module(".".join(parts))
+            module = importlib.import_module(module_name)
         except ImportError:
             module = None
         lacked = [name for name in names if not hasattr(module, name)]
         if lacked:
-            missing.append(f"{'.'.join(parts)}: {' '.join(lacked)}")
+            missing.append(f"{module_name}: {' '.join(lacked)}")
     if missing or count < 1000:
         sys.exit("\n".join([f"Of {count} names, these do not import:", *missing]))
     print(f"All {count} names import.")

@@ -37,7 +37,7 @@ class Row:
         _set_kind(self, _INSERT)
 
     @staticmethod
-    def of_kind(row_kind: RowKind, /, *args: Any, **kwargs: Any) -> Row:
+    def of_kind(row_kind: RowKind, *args: Any, **kwargs: Any) -> Row:
         row = Row(*args, **kwargs)
         row.set_row_kind(row_kind)
         return row

@@ -230,11 +230,11 @@ class TableEnvironment:
             raise ValueError(f"the frame has {len(pdf.columns)} columns, and the schema {len(schema or ())}")
         return self.from_elements(plain, DataTypes.ROW(list(map(DataTypes.FIELD, field_names, types))))
 
-    def create_temporary_table(self, path: str, descriptor: TableDescriptor, ignore_if_exists: bool = False) -> None:
-        self._create("TEMPORARY TABLE", path, descriptor._definition(), ignore_if_exists)
+    def create_temporary_table(self, path: str, descriptor: TableDescriptor, ignoreIfExists: bool = False) -> None:
+        self._create("TEMPORARY TABLE", path, descriptor._definition(), ignoreIfExists)
 
-    def create_table(self, path: str, descriptor: TableDescriptor, ignore_if_exists: bool = False) -> None:
-        self._create("TABLE", path, descriptor._definition(), ignore_if_exists)
+    def create_table(self, path: str, descriptor: TableDescriptor, ignoreIfExists: bool = False) -> None:
+        self._create("TABLE", path, descriptor._definition(), ignoreIfExists)
 
     def create_temporary_view(
         self, view_path: str, table_or_data_stream: Table | DataStream, *fields_or_schema: Expression | Schema
@@ -286,7 +286,10 @@ class TableEnvironment:
     def drop_temporary_function(self, path: str) -> bool:
         return self._drop("TEMPORARY FUNCTION", path)
 
-    drop_temporary_system_function = drop_function = drop_temporary_function
+    drop_function = drop_temporary_function
+
+    def drop_temporary_system_function(self, name: str) -> bool:
+        return self.drop_temporary_function(name)
 
     def get_catalog(self, catalog_name: str) -> Catalog | None:
         return Catalog(self._session, catalog_name) if catalog_name in self.list_catalogs() else None

@@ -78,6 +78,12 @@ class CsvRowDeserializationSchema(DeserializationSchema):
 
 class CsvRowSerializationSchema(SerializationSchema):
     class Builder(_Builder):
+        def set_field_delimiter(self: Self, c: str) -> Self:
+            return self._set("delimiter", c)
+
+        def set_null_literal(self: Self, s: str) -> Self:
+            return self._set("null", s)
+
         def build(self) -> CsvRowSerializationSchema:
             return self._fill(CsvRowSerializationSchema(), item_delimiter=";")
 
@@ -117,6 +123,9 @@ class CsvSchemaBuilder(_Builder):
     def _add(self, name: str, type_info: TypeInformation) -> CsvSchemaBuilder:
         self._columns[name] = type_info
         return self
+
+    def set_allow_comments(self: Self, allow: bool = True) -> Self:
+        return self._set("comments", allow)
 
     def add_string_column(self, name: str) -> CsvSchemaBuilder:
         return self._add(name, Types.STRING())
