@@ -31,10 +31,7 @@
     CREATE TABLE reports (truck STRING, lat DOUBLE, lon DOUBLE, reported_at TIMESTAMP(3),
       WATERMARK FOR reported_at AS reported_at) WITH ('connector' = 'datagen');
     $BLOCK
-- page: docs/sql/windows.md
-  begins: SELECT shop, sold_on
-  within: SET 'execution.runtime-mode' = 'batch'; $BLOCK
-- page: docs/sql/windows.md
+- page: docs/concepts/late-rows.md
   begins: INSERT INTO pager
   within: |
     SET 'table.exec.emit.allow-lateness' = '6 h';
