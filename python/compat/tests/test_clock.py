@@ -38,6 +38,25 @@ class ClockTest(unittest.TestCase):
     def test_time_passes_between_the_rows_of_a_step(self):
         self.assertEqual(self.seen(NOW_MS), [(0, 1), (6, 1), (12, 3)])
 
+    def test_nothing_expires_within_one_read_of_a_map(self):
+        self.enterContext(mock.patch.object(clock, "_wall_ms", return_value=NOW_MS))
+
+        class Reading(functions.KeyedProcessFunction):
+            def open(self, runtime_context):
+                descriptor = state.MapStateDescriptor("seen", ANY, ANY)
+                ttl = state.StateTtlConfig.new_builder(Time.milliseconds(10)).update_ttl_on_read_and_write()
+                descriptor.enable_time_to_live(ttl.build())
+                self.seen = runtime_context.get_map_state(descriptor)
+
+            def process_element(self, value, ctx):
+                self.seen.put_all({1: 1, 2: 2})
+                clock._wall_ms.return_value += 11
+                yield self.seen.get(1) if value[1] == "one" else self.seen.keys()
+
+        engine = Engine(program.process_step(Reading()))
+        engine.now = NOW_MS
+        self.assertEqual(engine.send(("a", "all"), ("b", "one")), [[1, 2], 1])
+
     def test_the_clock_of_a_test_stands_still(self):
         for engine_ms in (0, 2 * NOW_MS):
             self.assertEqual(self.seen(engine_ms), [(0, 1), (0, 1), (0, 1)])

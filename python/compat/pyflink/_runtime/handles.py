@@ -195,17 +195,18 @@ class _Map(_Handle, state.MapState[Any, Any]):
         cells.deadlines[name] = min(cells.deadlines.get(name, expiry), expiry)
 
     def _read_all(self) -> dict[Any, Any]:
-        entries = (self._store.cells or self._store.load()).get_whole(self._name) or {}
+        cells = self._store.cells or self._store.load()
+        entries = cells.get_whole(self._name) or {}
         if self._reads_renew:
             for key in entries:
-                self._renew(self._store.load(), key)
+                self._renew(cells, key)
         return entries
 
     def get(self, key: Any) -> Any:
         key = _own_key(key)
         entries = self._entries()
         if self._reads_renew and key in entries:
-            self._renew(self._store.load(), key)
+            self._renew(self._store.cells or self._store.load(), key)
         return entries.get(key)
 
     def contains(self, key: Any) -> bool:

@@ -69,6 +69,7 @@ class KeyedStore:
         self.cells = None
 
     def load(self) -> Cells:
+        """Drops what has expired, so it is called once for each record, while `cells` is None."""
         key = self.key_bytes
         if key is None:
             raise RuntimeError(
