@@ -39,6 +39,9 @@ pub enum Feature<'a> {
 /// Features, each with the level that it needs.
 pub type FeatureLevels = [(Feature<'static>, FeatureLevel)];
 
+/// That of a PyFlink stage that deals its rows or carries environment variables.
+const PYFLINK_FACTORY: &str = "pyflink._job.payloads.create_since_0_4";
+
 /// The features that the release before lacks.
 pub const NEW_FEATURES: &FeatureLevels = &[
     // The leader removes these keys before it stores the job, so no other process has to know them.
@@ -49,6 +52,7 @@ pub const NEW_FEATURES: &FeatureLevels = &[
     (Feature::Setting { kind: "python", name: "argument_types" }, FeatureLevel::V0_4),
     (Feature::Setting { kind: "file_source", name: "refuses_other_columns" }, FeatureLevel::V0_4),
     (Feature::Setting { kind: "file_source", name: "skips_header" }, FeatureLevel::V0_4),
+    (Feature::Choice { kind: "python", name: "factory", value: PYFLINK_FACTORY }, FeatureLevel::V0_4),
     (Feature::Choice { kind: "mysql_cdc_source", name: "start", value: "timestamp" }, FeatureLevel::V0_4),
 ];
 

@@ -149,6 +149,23 @@ class JobFileTest(WithDirectory):
         self.assertEqual([len(with_turns(job)) for job in (dealt, plain, operators(DataStream.shuffle, 1))], [2, 0, 0])
         self.assertEqual(*([each["uid"] for each in job if "key" in each] for job in (dealt, plain)))
 
+    def test_only_a_stage_that_workers_of_0_3_cannot_run_has_the_newer_factory(self):
+        def stages(parallelism, **config):
+            def build(env):
+                env._graph.config.update(config)
+                kafka_stream(env.set_parallelism(parallelism)).map(len).rebalance().map(abs)
+
+            return [each["function"] for each in self.written(build)["operators"] if "function" in each]
+
+        (fused,) = stages(1)
+        settings, _ = pickling.load_program(payloads.unpacked(base64.b64decode(fused["payload"])))
+        self.assertEqual([step["kind"] for step in settings["steps"]], ["map", "map"])
+        self.assertTrue(fused["outline"].startswith("map(len), map(abs) on"), fused["outline"])
+        all_stages = [fused, *stages(2), *stages(1, **{"python.environment": "PATH"})]
+        names = [stage["factory"].removeprefix(f"{payloads.__name__}.") for stage in all_stages]
+        self.assertEqual(names, ["create", "create_since_0_4", "create", "create_since_0_4"])
+        self.assertIs(payloads.create_since_0_4, payloads.create)
+
     def test_strings_in_another_charset_reach_kafka_as_bytes(self):
         latin = SimpleStringSchema("ISO-8859-1")
         properties = {"bootstrap.servers": "127.0.0.1:1"}

@@ -18,7 +18,7 @@ import cloudpickle
 from pyflink._job import config as keys
 from pyflink._job import environment, uids
 from pyflink._job.graph import Call, Graph, Node, Operator, Stream
-from pyflink._job.payloads import FACTORY, Payloads
+from pyflink._job.payloads import Payloads
 from pyflink._runtime import program
 from pyflink.common.typeinfo import RowTypeInfo
 from pyflink.util.exceptions import JavaException
@@ -221,7 +221,9 @@ class _Lowering:
         steps: list[program.Step] = []
         tags: list[tuple[int, Any]] = []
         side_outputs = []
-        for node in stage:
+        # Within a stage there is nothing to deal.
+        working = [node for node in stage if node.kind != "deal" or node is stage[-1]]
+        for node in working:
             if node is not first and _needs_cast(node):
                 steps.append(program.cast_step(node.inputs[0].type_info))  # type: ignore[arg-type]
             sides = {self._output_name(side): side for side in self._readers[node] if side.side is not None}
@@ -232,7 +234,7 @@ class _Lowering:
         last = stage[-1]
         output = next((stream for stream in self._readers[last] if stream.side is None), Stream(last))
         input_types = [stream.stored_type() for stream in first.inputs]
-        labels = ", ".join(map(uids.label, stage))
+        labels = ", ".join(map(uids.label, working))
         pickled = program.payload(
             steps,
             input_type=input_types[0],
@@ -249,7 +251,7 @@ class _Lowering:
             outline += f"; key versions: {' '.join([uids.key_version(first), *stated])}"
         function = {
             "kind": "python",
-            "factory": FACTORY,
+            "factory": (self._payloads or Payloads(None, {})).factory(output.has_turn),
             "outline": outline,
             "payload": self._payloads.add(pickled, labels) if self._payloads else "",
             "python_version": f"{sys.version_info.major}.{sys.version_info.minor}",

@@ -14,7 +14,9 @@ from typing import Any
 
 from pyflink.util.exceptions import JavaException
 
-FACTORY = f"{__name__}.create"
+_FACTORY = f"{__name__}.create"
+# Of a stage that a worker of 0.3 cannot run. A cluster refuses this name until its feature level is 0.4.
+_FACTORY_SINCE_0_4 = f"{__name__}.create_since_0_4"
 # Sealed, this is two thirds of what a job may have.
 _INLINE_BYTES_MAX = 1 << 20
 # The job is a part of each checkpoint, so what is larger goes into the directory if there is one.
@@ -34,6 +36,9 @@ class Payloads:
         self.pickles: list[bytes] = []
         # The bytes that each stage has in the job, and what it runs.
         self._sizes: list[tuple[int, str]] = []
+
+    def factory(self, counts_turns: bool) -> str:
+        return _FACTORY_SINCE_0_4 if counts_turns or self._variables else _FACTORY
 
     def add(self, pickled: bytes, outline: str) -> str:
         """The setting `payload` of a stage."""
@@ -95,3 +100,6 @@ def create(payload: bytes, context: Any) -> Any:
         # Modules read them as the pickle imports them.
         os.environ.update(json.loads(variables))
     return stage.create(unpacked(payload), context)
+
+
+create_since_0_4 = create

@@ -206,12 +206,12 @@ def _statement(node: Node) -> Statement | None:
 
 
 def _with_readers(firsts: Sequence[Node], nodes: Sequence[Node]) -> set[Node]:
-    """`firsts`, and those of `nodes` that their rows reach."""
+    """`firsts`, and those of `nodes` that their rows reach. `rebalance` is left out, since it changes no uid."""
     reached = set(firsts)
     for node in nodes:
         if any(read.node in reached for read in node.inputs):
             reached.add(node)
-    return reached
+    return {node for node in reached if node.kind != "deal"}
 
 
 def _lasting_name(node: Node) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from functools import partial
 from typing import Any
 
 from pyflink import _unbuilt
@@ -78,16 +77,13 @@ def read_with(kind: str, settings: dict[str, Any], record_format: _Format, is_bo
     return Stream(node, read_type, has_event_time=has_time)
 
 
-def _encoded(text: str | None, charset: str) -> bytes | None:
-    """As in Java, a character that the charset lacks becomes a question mark."""
-    return None if text is None else str.encode(text, charset, "replace")
-
-
 def in_type_of(record_format: _Format, stream: Stream) -> Stream:
     """The stream with the columns that the format writes."""
     written_type = record_format._type_info or stream.type_info
-    if record_format._other_charset is not None:
-        encode = program.map_step(partial(_encoded, charset=record_format._other_charset))
+    if (charset := record_format._other_charset) is not None:
+        # As in Java, a character that the charset lacks becomes a question mark. A lambda travels whole, so that a
+        # worker of 0.3 can run it.
+        encode = program.map_step(lambda text: None if text is None else str.encode(text, charset, "replace"))
         return graph.helper(encode, stream, written_type)
     if written_type is not None and _big_numbers.are_in(written_type):
         return _big_numbers.spelled(stream, written_type)
