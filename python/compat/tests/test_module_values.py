@@ -4,6 +4,7 @@ import contextlib
 import importlib
 import io
 import os
+import queue
 import sys
 import tempfile
 import unittest
@@ -15,11 +16,17 @@ from pyflink._runtime import module_values
 
 SOURCE = """
 import queue
+import threading
 
 HIGH = 10_000
 MISSING = object()
 connection = None
 alerts = queue.Queue()
+outlets = [alerts]
+commands = queue.SimpleQueue()
+stop = threading.Event()
+pool = queue.Queue()
+pool.put(threading.Lock())
 results = []
 
 class Settings:
@@ -63,9 +70,26 @@ class ModuleValuesTest(unittest.TestCase):
         self.assertEqual((limits.is_high(500), limits.Settings.country, limits.added), (True, "FR", {"a": 1}))
         self.assertNotIn("do not see", self.said.getvalue())
 
+    def test_queues_and_events_are_those_of_the_program(self):
+        limits = self.of_functions()
+        limits.outlets[0].put({"amount": 700})
+        self.assertEqual(self.of_program.alerts.get_nowait(), {"amount": 700})
+        self.of_program.commands.put("pause")
+        self.assertEqual(limits.commands.get(timeout=5), "pause")
+        self.assertRaises(queue.Empty, limits.commands.get_nowait)
+        self.of_program.stop.set()
+        self.assertTrue(limits.stop.is_set())
+        self.assertEqual(self.said.getvalue(), "")
+
+    def test_what_cannot_be_pickled_stays_in_a_pool_and_is_refused_by_other_queues(self):
+        limits = self.of_functions()
+        with self.assertRaisesRegex(TypeError, "own_limits.alerts cannot be pickled"):
+            limits.alerts.put(limits.pool.get_nowait())
+        self.assertEqual(self.of_program.pool.qsize(), 1)
+
     def test_what_cannot_be_shared_is_named(self):
         self.of_program.connection = (number for number in ())
         self.of_functions().results.append(1)
         module_values.report_changes()
-        for name in ("connection", "alerts", "results"):
+        for name in ("connection", "results"):
             self.assertIn(f"own_limits.{name}.", self.said.getvalue())

@@ -12,10 +12,8 @@ import importlib.machinery
 import io
 import os
 import pickle
-import queue
 import sys
 import sysconfig
-import threading
 import types
 import warnings
 from collections import deque
@@ -24,14 +22,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pyflink._job.config import warn
+from pyflink._runtime import channels
 from pyflink._runtime.code_pickler import CodePickler
 
 FILE_VARIABLE = "WEIR_PYFLINK_MODULE_VALUES"
 # A larger value is a model or a table, which the module loads by itself.
 _VALUE_BYTES_MAX = 64 << 20
-_CHANNELS = (queue.Queue, queue.SimpleQueue, threading.Event)
 _COLLECTIONS = (list, dict, set, deque)
-_APART = "Functions run in processes of their own. Hand results over with `execute_and_collect` or a sink."
+_APART = "Functions run in processes of their own. Hand results over with a queue, `execute_and_collect` or a sink."
 _IN_OPEN = "Make the value in the `open` method of a function."
 
 
@@ -42,7 +40,7 @@ class _Variable(NamedTuple):
 
 
 # The variables of each module by their paths, such as `LIMIT` or `Settings.limit`.
-_Variables = dict[str, _Variable]
+_Variables = dict[str, _Variable | channels.Channel]
 # The collections that functions may fill for the program: each with its name and its length after the import.
 _watched: list[tuple[str, Any, int]] = []
 
@@ -88,10 +86,22 @@ def _own_modules() -> Iterator[tuple[str, types.ModuleType]]:
             yield name, module
 
 
+def _offered(value: Any) -> _Variable | channels.Channel:
+    # A queue that holds what cannot travel is a pool, as of connections, and each process has its own.
+    if issubclass(type(value), channels.KINDS) and _described(list(getattr(value, "queue", ()))).pickled is not None:
+        return channels.share(value)
+    return _described(value)
+
+
 def write(path: Path) -> None:
     """Runs in the program."""
-    modules = {name: {at: _described(value) for at, value in _variables(module)} for name, module in _own_modules()}
+    modules = {name: {at: _offered(value) for at, value in _variables(module)} for name, module in _own_modules()}
     path.write_bytes(pickle.dumps(modules))
+
+
+def _set(module: types.ModuleType, path: str, value: Any) -> None:
+    *owners, attribute = path.split(".")
+    setattr(functools.reduce(getattr, owners, module), attribute, value)
 
 
 def _restore(module: types.ModuleType, variables: _Variables) -> None:
@@ -99,10 +109,11 @@ def _restore(module: types.ModuleType, variables: _Variables) -> None:
     for path, variable in variables.items():
         name = f"{module.__name__}.{path}"
         value = imported.get(path)
+        if isinstance(variable, channels.Channel):
+            _set(module, path, channels.connected(variable, name, value))
+            continue
         if variable.pickled is None:
-            if issubclass(type(value), _CHANNELS):
-                warn(f"The program and its functions do not share {name}. {_APART}")
-            elif type(value).__qualname__ != variable.type_name:
+            if type(value).__qualname__ != variable.type_name:
                 warn(f"Functions do not see the {variable.type_name} that the program has put in {name}. {_IN_OPEN}")
             continue
         # A value that has not changed stays the same object, since other values may refer to it.
@@ -112,8 +123,7 @@ def _restore(module: types.ModuleType, variables: _Variables) -> None:
                 carried = pickle.loads(variable.pickled)
                 # Equal values can have different pickles.
                 if path not in imported or own != _described(carried):
-                    *owners, attribute = path.split(".")
-                    setattr(functools.reduce(getattr, owners, module), attribute, carried)
+                    _set(module, path, carried)
                     value = carried
             except Exception as error:
                 warn(f"Functions do not see the program's value of {name}: {error!r}. {_IN_OPEN}")
