@@ -90,13 +90,46 @@ fn all_programs_write_what_a_fresh_run_of_flink_writes() {
     check_on_weir(&[]);
 }
 
+/// Runs a script of `python/compat/tests` that reads the sources of `apache-flink`.
+fn check_against_sources(name: &str) {
+    let flink = script("install-pyflink", &[]);
+    let mut python = Command::new(script("python-readers", &[]));
+    python.arg("-B").arg(root().join("python/compat/tests").join(name)).arg(flink);
+    output_of(python.env("PYTHONPATH", format!("{0}/python:{0}/python/compat", root().display())));
+}
+
+/// `examples.py` names those that cannot be compared, each with its cause.
+#[test]
+#[ignore = "make test-long"]
+fn examples_of_apache_flink_write_what_they_write_on_flink() {
+    let outputs = tempfile::tempdir().expect("a directory");
+    let flink = script("install-pyflink", &[]);
+    let examples = |environment: &str, action: &str| {
+        let mut command = Command::new(format!("{environment}/bin/python"));
+        command.arg("-B").arg(root().join("python/compat/tests/examples.py")).args([action, flink.as_str()]);
+        command.arg("--outputs").arg(outputs.path()).env_remove("PYTHONPATH");
+        command
+    };
+    output_of(&mut examples(&flink, "record"));
+
+    let name = "pandas-3.1.2-pyarrow-27.0.0-cloudpickle-3.1.3";
+    let with_pandas =
+        script("python-tools", &[name, "pandas==3.1.2", "pyarrow==27.0.0", "cloudpickle==3.1.3"]);
+    let output = examples(&with_pandas, "check").env("WEIR_BINARY", weir()).output().expect("it starts");
+    let [said, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success() && said.contains("21 of 21 programs"), "{said}{errors}");
+}
+
 #[test]
 #[ignore = "make test-long"]
 fn every_public_name_of_pyflink_imports_from_its_place() {
-    let flink = script("install-pyflink", &[]);
-    let mut python = Command::new(script("python-readers", &[]));
-    python.arg("-B").arg(root().join("python/compat/tests/public_names.py")).arg(flink);
-    output_of(python.env("PYTHONPATH", format!("{0}/python:{0}/python/compat", root().display())));
+    check_against_sources("public_names.py");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn every_public_signature_is_that_of_pyflink() {
+    check_against_sources("public_signatures.py");
 }
 
 #[test]
