@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 from pyflink._job import config
-from pyflink._runtime import module_values
+from pyflink._runtime import channels, module_values
 
 SOURCE = """
 import queue
@@ -80,6 +80,12 @@ class ModuleValuesTest(unittest.TestCase):
         self.of_program.stop.set()
         self.assertTrue(limits.stop.is_set())
         self.assertEqual(self.said.getvalue(), "")
+
+    def test_only_the_own_user_reaches_the_queues(self):
+        # Early releases of Python 3.10 choose an abstract socket, which has no permissions.
+        with mock.patch("multiprocessing.connection.arbitrary_address", side_effect=AssertionError):
+            address = channels._address.__wrapped__()
+        self.assertEqual(os.stat(os.path.dirname(address)).st_mode & 0o777, 0o700)
 
     def test_what_cannot_be_pickled_stays_in_a_pool_and_is_refused_by_other_queues(self):
         limits = self.of_functions()

@@ -6,11 +6,13 @@ Each stays in the program, and functions call its methods through a socket.
 from __future__ import annotations
 
 import functools
+import os
 import pickle
 import queue
 import threading
 import types
 from multiprocessing.connection import Client, Connection, Listener
+from multiprocessing.util import get_temp_dir
 from typing import Any, NamedTuple
 
 from pyflink._runtime import pickling
@@ -41,7 +43,9 @@ def share(value: Any) -> Channel:
 @functools.cache
 def _address() -> str:
     """The socket is in a directory that only this user can enter."""
-    listener = Listener(family="AF_UNIX", backlog=128)
+    # Left to itself, Python before 3.10.9 takes an abstract socket, which every user can reach.
+    path = os.path.join(get_temp_dir(), os.urandom(6).hex())
+    listener = Listener(path, family="AF_UNIX", backlog=128)
 
     def accept() -> None:
         while True:
