@@ -50,6 +50,21 @@ class Expressions(unittest.TestCase):
         for wrong in (with_columns(4), col("r").get(2), col("r").flatten.alias("a")):
             self.assertRaises(ValueError, self.table.select, wrong)
 
+    def test_several_columns_are_no_operand(self):
+        both = with_columns("s", "n")
+        self.assertRaisesRegex(ValueError, "stands for 2 columns", self.table.order_by, both.desc)
+        self.assertRaisesRegex(ValueError, "stands for 2 columns", self.table.select, col("r").flatten.is_null)
+        self.assertEqual(self.table._sql_of(with_columns("n").desc), "`n` DESC")
+        self.assertEqual(self.table._sql_of(call("f", both)), "`f`(`s`, `n`)")
+
+    def test_distinct_leaves_names_as_they_are(self):
+        self.assertEqual(str(call("top (3)", col("n")).distinct), "`top (3)`(DISTINCT `n`)")
+        self.assertRaisesRegex(TypeError, "follows an aggregate", lambda: col("count(n)").distinct)
+
+    def test_one_delimiter_of_a_map_has_no_effect_as_on_pyflink(self):
+        self.assertEqual(str(col("s").str_to_map(";")), "STR_TO_MAP(`s`)")
+        self.assertEqual(str(col("s").str_to_map(key_value_delimiter=":")), "STR_TO_MAP(`s`)")
+
     def test_mistakes_and_what_is_not_built_are_named(self):
         n = col("n")
         self.assertRaisesRegex(TypeError, "property", lambda: n.abs())

@@ -44,6 +44,7 @@ JsonOnNull = enum.Enum("JsonOnNull", "NULL ABSENT")
 WINDOW_PROPERTIES = ("start", "end", "rowtime", "proctime")
 _STRING = DataTypes.STRING()
 _DAY_MILLISECONDS = 86_400_000
+_CALL_START = re.compile(r"^(?:`[^`]*`|[\w$.])+\(")
 
 
 def _unary(template: str) -> Callable[[Expression], Expression]:
@@ -96,6 +97,9 @@ class Expression:
 
     def _sql_in(self, scope: Scope) -> str:
         return self._sql if self._write is None else self._write(scope)
+
+    def _operand_in(self, scope: Scope) -> str:
+        return self._sql_in(scope)
 
     def _columns_in(self, scope: Scope) -> Sequence[Expression]:
         return [self]
@@ -262,9 +266,9 @@ class Expression:
     @property
     def distinct(self) -> Expression:
         call = self if self._aggregate is None else self._aggregate
-        if not re.match(r"[\w$`.]+\(", call._sql):
+        if not _CALL_START.match(call._sql):
             raise TypeError(f"distinct follows an aggregate, as in col('a').count.distinct, and not {self._sql}")
-        return derive(lambda scope, sql: sql.replace("(", "(DISTINCT ", 1), call)
+        return derive(lambda scope, sql: _CALL_START.sub(r"\g<0>DISTINCT ", sql), call)
 
     def over(self, alias: Any) -> Expression:
         return compose("{} OVER {}", self if self._aggregate is None else self._aggregate, alias)
@@ -394,7 +398,10 @@ class Expression:
         return function("SPLIT_INDEX", self, separator, index)
 
     def str_to_map(self, list_delimiter: Any = None, key_value_delimiter: Any = None) -> Expression:
-        return function("STR_TO_MAP", self, *given(list_delimiter, key_value_delimiter))
+        # PyFlink ignores a delimiter that comes without the other.
+        if list_delimiter is None or key_value_delimiter is None:
+            return function("STR_TO_MAP", self)
+        return function("STR_TO_MAP", self, list_delimiter, key_value_delimiter)
 
     def elt(self, expr: Any, *exprs: Any) -> Expression:
         return function("ELT", self, expr, *exprs)
@@ -608,6 +615,12 @@ class Columns(Expression):
         self._find = find
         self._write = lambda scope: ", ".join(column._sql_in(scope) for column in find(scope))
 
+    def _operand_in(self, scope: Scope) -> str:
+        found = self._find(scope)
+        if len(found) != 1:
+            raise ValueError(f"{self._sql} stands for {len(found)} columns where one is needed: name each with col")
+        return found[0]._sql_in(scope)
+
     def _columns_in(self, scope: Scope) -> Sequence[Expression]:
         return self._find(scope)
 
@@ -635,7 +648,7 @@ def derive(write: Callable[..., str], *operands: Any, needs_types: bool = False)
     functions = tuple(called for part in parts for called in part._functions)
     derived = Expression(write(Scope(), *(part._sql for part in parts)), functions=functions)
     if needs_types or any(part._write for part in parts):
-        derived._write = lambda scope: write(scope, *[part._sql_in(scope) for part in parts])
+        derived._write = lambda scope: write(scope, *[part._operand_in(scope) for part in parts])
     return derived
 
 
@@ -647,7 +660,8 @@ def compose(template: str, *operands: Any) -> Expression:
 def listed(*operands: Any) -> Expression:
     """With commas between them. There `*` stands for all columns."""
     parts = [ALL_COLUMNS if part._sql == "*" else part for part in map(as_expression, operands)]
-    return derive(lambda scope, *written: ", ".join(written), *parts)
+    # As plain expressions, `Columns` give all their columns.
+    return derive(lambda scope, *written: ", ".join(written), *(part._with(()) for part in parts))
 
 
 def function(name: str, *arguments: Any) -> Expression:
