@@ -6,7 +6,7 @@ import unittest
 
 from pyflink.table import DataTypes, EnvironmentSettings, TableEnvironment, expressions
 from pyflink.table.expression import Expression, TimeIntervalUnit
-from pyflink.table.expressions import call, col, lit, range_, with_columns
+from pyflink.table.expressions import call, col, lit, not_, range_, with_columns
 from pyflink.table.types import RowField, RowType
 from pyflink.table.udf import udf
 from pyflink.util.exceptions import TableException
@@ -64,6 +64,12 @@ class Expressions(unittest.TestCase):
     def test_one_delimiter_of_a_map_has_no_effect_as_on_pyflink(self):
         self.assertEqual(str(col("s").str_to_map(";")), "STR_TO_MAP(`s`)")
         self.assertEqual(str(col("s").str_to_map(key_value_delimiter=":")), "STR_TO_MAP(`s`)")
+
+    def test_upgrade_steps_give_the_query_of_0_3(self):
+        s, n, r = map(col, "snr")
+        table = self.table.select(r.get("tag").alias("_c0"), s.cast(DataTypes.STRING()), not_(n > 1))
+        items = "`r`.`tag` AS `_c0`, CAST(`s` AS STRING) AS `_c1`, (NOT (`n` > 1)) AS `_c2`"
+        self.assertEqual(table._text, f"SELECT {items} FROM {self.table._from()}")
 
     def test_mistakes_and_what_is_not_built_are_named(self):
         n = col("n")
