@@ -240,7 +240,7 @@ fn field_names(fields: &[(String, SqlType)], type_name: fn(&SqlType) -> String) 
     let field = |(name, of): &(String, SqlType)| {
         let is_word = name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
         let quote = if is_word { "" } else { "`" };
-        format!("{quote}{name}{quote} {}", type_name(of))
+        format!("{quote}{}{quote} {}", name.replace('`', "``"), type_name(of))
     };
     fields.iter().map(field).collect::<Vec<_>>().join(", ")
 }

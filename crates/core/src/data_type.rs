@@ -106,13 +106,15 @@ impl Parser<'_> {
         word.to_owned()
     }
 
-    /// A word, or any text in back quotes.
+    /// A word, or any text in back quotes, where two of them stand for one.
     fn field_name(&mut self) -> String {
-        let Some((name, rest)) = self.rest.strip_prefix('`').and_then(|rest| rest.split_once('`')) else {
-            return self.word();
-        };
-        self.rest = rest.trim_start();
-        name.to_owned()
+        let mut parts = Vec::new();
+        while let Some((part, rest)) = self.rest.strip_prefix('`').and_then(|rest| rest.split_once('`')) {
+            parts.push(part);
+            self.rest = rest;
+        }
+        self.rest = self.rest.trim_start();
+        if parts.is_empty() { self.word() } else { parts.join("`") }
     }
 
     fn eat(&mut self, mark: char) -> bool {
@@ -233,6 +235,12 @@ mod tests {
             assert_eq!(parse(text).map(|t| name(&t)), Ok(text.to_owned()));
         }
         assert_eq!(parse(" timestamp ( 3 ) "), Ok(crate::batch::event_time_type()));
+    }
+
+    #[test]
+    fn back_quote_in_the_name_of_a_field_makes_no_second_field() {
+        let Ok(DataType::Struct(fields)) = parse("ROW<`a`` INT, ``b` INT>") else { panic!("it is a row") };
+        assert_eq!(Vec::from_iter(fields.iter().map(|field| field.name())), ["a` INT, `b"]);
     }
 
     #[test]
