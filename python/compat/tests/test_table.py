@@ -12,6 +12,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from weir import _child
+
 import pyflink.table
 from pyflink.common import Row, RowKind, Types, WatermarkStrategy
 from pyflink.common.watermark_strategy import TimestampAssigner
@@ -210,7 +212,7 @@ class TableTest(unittest.TestCase):
         with self.assertRaisesRegex(Exception, "2 statements have the uid 'same'"):
             uids(("MIN", "same"), ("MAX", "same"))
 
-    def submitted(self, statements):
+    def submitted(self, statements, status=0):
         """The operators of a program that `weir` submits, and its warnings."""
         program = """
 from pyflink.common import Configuration
@@ -225,11 +227,41 @@ tables.execute_sql("CREATE TABLE v (n INT) WITH ('connector' = 'blackhole')")
 """
         with tempfile.TemporaryDirectory() as directory:
             path = Path(directory, "job.json")
-            command = [sys.executable, "-c", "\n".join([program, *statements])]
-            environment = {**os.environ, "WEIR_PYFLINK_JOB_FILE": str(path)}
+            command = [sys.executable, str(Path(directory, "job.py"))]
+            Path(command[1]).write_text("\n".join([program, *statements]))
+            environment = {**os.environ, "WEIR_PYFLINK_JOB_FILE": str(path), "FRAUD_LIMIT": "100"}
             done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-            self.assertEqual(done.returncode, 0, done.stderr)
-            return json.loads(path.read_text())["operators"], done.stderr
+            self.assertEqual(done.returncode, status, done.stderr)
+            return None if status else json.loads(path.read_text())["operators"], done.stderr
+
+    def test_a_function_gets_a_listed_variable_and_another_is_named(self):
+        operators, warnings = self.submitted(
+            [
+                "import os",
+                "limit = udf(lambda n: os.getenv('FRAUD_LIMIT', '9') + os.getenv('UNIT', ''), result_type='STRING')",
+                "tables.create_temporary_function('f', limit)",
+                "tables.get_config().set('python.environment', 'FRAUD_LIMIT')",
+                "tables.execute_sql('INSERT INTO u SELECT CAST(f(n) AS INT) FROM t')",
+            ]
+        )
+        self.assertTrue(warnings.strip().endswith("-D python.environment=UNIT."), warnings)
+        (function,) = (operator["function"] for operator in operators if operator["kind"] == "call")
+        self.assertTrue(function["has_secrets"])
+        archive = self.directory / "code.zip"
+        archive.write_bytes(_child._checked(function["code"], function["sha256"]))
+        module = function["name"].partition(".")[0]
+        call = f"import sys; sys.path.append(sys.argv[1]); import {module}; print({module}.function(1))"
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", call, archive]), b"100\n")
+
+    def test_a_function_of_sql_that_would_lack_its_variables_is_refused(self):
+        (self.directory / "rules.py").write_text("from weir import udf\nsame = udf(lambda n: n, 'INT', 'INT')")
+        statements = [
+            f"tables.add_python_file({str(self.directory / 'rules.py')!r})",
+            "tables.get_config().set('python.environment', 'FRAUD_LIMIT')",
+            "tables.execute_sql(\"CREATE FUNCTION f AS 'rules.same' LANGUAGE PYTHON\")",
+            "tables.execute_sql('INSERT INTO u SELECT f(n) FROM t')",
+        ]
+        self.assertIn("'rules.same' is declared by CREATE FUNCTION", self.submitted(statements, status=1)[1])
 
     def test_suffixes_are_printed_once_and_in_the_order_of_the_program(self):
         operators, warnings = self.submitted(

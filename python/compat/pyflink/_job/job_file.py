@@ -48,12 +48,17 @@ def text(jobs: Sequence[Job], pickle_directory: Path | None, is_local: bool) -> 
     """One job file for all `jobs`. It has their secrets."""
     # The functions of a local job inherit the program's environment.
     names = set() if is_local else environment.listed(job.config for job in jobs)
-    payloads = Payloads(pickle_directory, environment.carried(names, _has_secrets(jobs)))
+    variables = environment.carried(names, _has_secrets(jobs))
+    payloads = Payloads(pickle_directory, variables)
     lowering = _Lowering(jobs, payloads, is_local)
     document = _document(jobs, lowering)
     payloads.check_size()
+    calls = (operator for operator in document["operators"] if operator["kind"] != "python_process")
+    of_tables = [function for operator in calls for function in python_functions(operator)]
     if not is_local:
-        environment.warn_of_unlisted(names, lowering.files, payloads.pickles)
+        environment.warn_of_unlisted(names, lowering.files, payloads.pickles, {each["code"] for each in of_tables})
+    for function in of_tables if variables else ():
+        environment.give_to_table_function(function, variables)
     written = json.dumps(_literal(document), ensure_ascii=False, indent=1)
     # The file is read as YAML, which takes neither these characters nor the surrogates of `ensure_ascii`.
     return re.sub("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]", lambda found: f"\\u{ord(found[0]):04x}", written)
@@ -68,10 +73,9 @@ def plan(job: Job) -> str:
 def _document(jobs: Sequence[Job], lowering: _Lowering) -> dict[str, Any]:
     name = " + ".join(dict.fromkeys(job.name for job in jobs)).encode()[:_NAME_BYTES_MAX].decode(errors="ignore")
     config = _shared_config(jobs)
-    operators = lowering.operators()
+    # The graph keeps its settings, since a later job of the program may have secrets or other variables.
+    operators = deepcopy(lowering.operators())
     if not _has_secrets(jobs):
-        # The graph keeps its settings, since a later job of the program may have secrets.
-        operators = deepcopy(operators)
         for operator in operators:
             for function in python_functions(operator):
                 function["has_secrets"] = False

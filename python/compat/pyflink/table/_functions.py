@@ -12,13 +12,12 @@ from typing import Any
 
 from weir import _bundle
 
+from pyflink._job.environment import TABLE_MODULE_PREFIX
 from pyflink._job.job_file import python_functions
 from pyflink._job.running import JOB_FILE_VARIABLE
 from pyflink._runtime import pickling
 from pyflink.table.udf import UserDefinedFunctionWrapper
 
-# By this the planner knows the functions that take instants in the zone of the session.
-_PREFIX = "pyflink_udf_"
 # It must not depend on where the program runs, since `weir apply` compares its hash.
 _MODULE = """\
 import io
@@ -39,7 +38,8 @@ _LOCAL_START = "from pyflink._runtime import module_values\nmodule_values.instal
 
 def identifier(name: str) -> str:
     """Where a function is found by `CREATE FUNCTION`. Its errors show this."""
-    return f"{_PREFIX}{re.sub('[^A-Za-z0-9_]', '', name)}_{hashlib.sha256(name.encode()).hexdigest()[:6]}.function"
+    plain = re.sub("[^A-Za-z0-9_]", "", name)
+    return f"{TABLE_MODULE_PREFIX}{plain}_{hashlib.sha256(name.encode()).hexdigest()[:6]}.function"
 
 
 def files(name: str, function: UserDefinedFunctionWrapper) -> dict[str, str]:
@@ -62,5 +62,5 @@ def mark(operator: Mapping[str, Any]) -> None:
     for function in python_functions(operator):
         # Each carries all files, so also the pickles of the others.
         function["has_secrets"] = True
-        if str(function.get("name")).startswith(_PREFIX):
+        if str(function.get("name")).startswith(TABLE_MODULE_PREFIX):
             function["is_local"] = True

@@ -135,6 +135,7 @@ class Session:
         given = self._settings()
         settings = {**_AS_FLINK, **keys.default_budget(given), **interpreters, **given}
         # These shape the job file. The planner would call them useless.
+        settings.pop(keys.ENVIRONMENT, None)
         settings.pop(keys.HAS_SECRETS, None)
         settings.pop(keys.STATEMENT_UID, None)
         if self._modules:

@@ -135,7 +135,7 @@ class TableEnvironment:
     def _config_of(self, job: Mapping[str, Any]) -> dict[str, Any]:
         """The planner's configuration lacks the options of the submission."""
         settings = self._settings()
-        options = (*keys.SAVEPOINT_KEYS, keys.HAS_SECRETS)
+        options = (*keys.SAVEPOINT_KEYS, keys.ENVIRONMENT, keys.HAS_SECRETS)
         return {key: settings[key] for key in options if key in settings} | dict(job["config"])
 
     def _configure_graph(self, job: Mapping[str, Any]) -> None:
