@@ -196,6 +196,11 @@ export class Refusal extends Error {
   constructor(readonly status: number, message: string) {
     super(message);
   }
+
+  /** Whether no answer of the cluster has come, so that an order may have been carried out. */
+  get isUnanswered(): boolean {
+    return [0, 502, 503, 504].includes(this.status);
+  }
 }
 
 /** The event by which any part of the UI says that its token no longer counts. */
@@ -214,6 +219,7 @@ export async function request<T>(method: string, path: string, body?: unknown, s
   }
   const answer = await response.json().catch(() => null);
   if (response.ok && answer) return answer as T;
+  if (response.ok) throw new Refusal(0, "the answer of the gateway is cut short");
   if (response.status === 401) dispatchEvent(new Event(LOGGED_OUT));
   throw new Refusal(response.status, answer?.errors?.join("\n") ?? `the gateway answers with status ${response.status}`);
 }

@@ -1,8 +1,9 @@
 // The tables and views of the cluster's catalog.
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
+import { replaceDraft, SQL_DRAFT } from "./drafts";
 import { sentence } from "./format";
-import { Card, Empty, Loading, Problem, SQL_DRAFT, Table, useFetch, useTitle } from "./parts";
+import { Card, Empty, Loading, Problem, Table, useFetch, useTitle } from "./parts";
 
 interface Database { name: string; tables: string[]; views: string[] }
 
@@ -12,12 +13,12 @@ function Described({ database, name }: { database: string; name: string }): JSX.
   const { data, error } = useFetch<{ columns: string[]; rows: string[][]; statement: string }>(`/api/sql/catalog/table?${new URLSearchParams({ database, name })}`);
   if (!data) return error ? <Problem>{error}</Problem> : <Loading />;
   const query = (): void => {
-    sessionStorage.setItem(SQL_DRAFT, `SELECT * FROM ${["cluster", database, name].map(quoted).join(".")} LIMIT 100;\n`);
+    replaceDraft(SQL_DRAFT, `SELECT * FROM ${["cluster", database, name].map(quoted).join(".")} LIMIT 100;\n`);
     location.hash = "#/sql";
   };
   return (
     <div>
-      <Card title={`cluster.${database}.${name}`} aside={<button title="Replaces the text of the SQL editor" onClick={query}>Query</button>}>
+      <Card title={`cluster.${database}.${name}`} aside={<button title="The SQL editor keeps its present text under “Earlier texts”" onClick={query}>Query</button>}>
         <Table label="Columns" columns={data.columns.map(sentence)} rows={data.rows} />
       </Card>
       <Card title="Declaration"><pre tabIndex={0}>{data.statement}</pre></Card>

@@ -11,9 +11,6 @@ type Children = { children?: ComponentChildren };
 export const Session = createContext<{ caller: Caller; connection: Connection }>(null!);
 export const useCaller = (): Caller => useContext(Session).caller;
 
-/** The key under which a tab keeps the text of the SQL editor. */
-export const SQL_DRAFT = "SQL script";
-
 export function useTitle(title: string): void {
   useEffect(() => void (document.title = `${title} · Weir`), [title]);
 }
@@ -154,7 +151,8 @@ export function Confirm({ label, title, confirm, isDangerous, isWide, isReady = 
       if (outcome) setState({ outcome });
       else close();
     } catch (error) {
-      setState({ error: (error as Error).message });
+      const { message, isUnanswered } = error as Refusal;
+      setState({ error: isUnanswered ? `${message}. The order may have been carried out.` : message });
     }
   };
   return (

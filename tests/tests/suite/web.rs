@@ -48,6 +48,12 @@ fn console_pages_work_in_a_browser_behind_a_proxy() {
 }
 
 #[test]
+#[ignore = "make test-long"]
+fn console_withstands_mishaps_in_a_browser() {
+    node("mishaps.test.js");
+}
+
+#[test]
 fn data_sets_show_their_jobs_in_a_browser() {
     node("data-sets.test.js");
 }

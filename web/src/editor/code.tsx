@@ -9,6 +9,7 @@ import { tags } from "@lezer/highlight";
 import type { JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { request, type Finding, type Verdict } from "../api";
+import { replacedTexts, replaceDraft, useDraft } from "../drafts";
 import { finding as told } from "../format";
 
 /** After this pause in typing, the text is checked. */
@@ -38,6 +39,9 @@ export interface Editing {
   place: { current: HTMLDivElement | null };
   view: EditorView | null;
   text: string;
+  /** The name of its draft. */
+  draft: string;
+  /** The former text stays among the earlier texts. */
   replace(text: string): void;
   /** Of the last check or run. */
   verdict: Verdict | null;
@@ -62,8 +66,7 @@ export function useEditor({ name, draft = name, initial, language, locate, check
   const [place, latestRun] = [useRef<HTMLDivElement>(null), useRef(run)];
   latestRun.current = run;
   const [view, setView] = useState<EditorView | null>(null);
-  // A draft may hold passwords, so it ends with the tab.
-  const [text, setText] = useState(sessionStorage.getItem(draft) ?? initial);
+  const [text, setText] = useDraft(draft, initial);
   const [verdict, setVerdict] = useState<Verdict | null>(null);
   const ran = useRef<Verdict | null>(null);
   useEffect(() => {
@@ -94,8 +97,6 @@ export function useEditor({ name, draft = name, initial, language, locate, check
       // A run finds more than a check, which may answer after it.
       if (isWanted) setVerdict(ran.current?.problems.length ? { ...checked, problems: ran.current.problems } : checked);
     }, CHECK_AFTER_MS);
-    if (text === initial) sessionStorage.removeItem(draft);
-    else if (text.length < 1e6) sessionStorage.setItem(draft, text);
     return () => {
       isWanted = false;
       clearTimeout(timer);
@@ -109,8 +110,11 @@ export function useEditor({ name, draft = name, initial, language, locate, check
     });
     view.dispatch(setDiagnostics(view.state, [...marks(verdict.problems, "error"), ...marks(verdict.warnings, "warning")]));
   }, [view, verdict]);
-  const replace = (insert: string): void => view?.dispatch({ changes: { from: 0, to: view.state.doc.length, insert } });
-  return { place, view, text, replace, verdict, locate, setVerdict: (ofRun) => setVerdict((before) => (ran.current = { ...ofRun, plans: before?.plans ?? [] })) };
+  const replace = (insert: string): void => {
+    replaceDraft(draft, insert);
+    view?.dispatch({ changes: { from: 0, to: view.state.doc.length, insert } });
+  };
+  return { place, view, text, draft, replace, verdict, locate, setVerdict: (ofRun) => setVerdict((before) => (ran.current = { ...ofRun, plans: before?.plans ?? [] })) };
 }
 
 /** A request that has failed, as a problem of the whole text. */
@@ -118,7 +122,17 @@ export function refused({ message: reason }: Error): Verdict {
   return { problems: [{ line: 0, column: 0, operator: "", field: "", reason, nearest: null }], warnings: [], plans: [], names: [], results: [] };
 }
 
-export function Editor({ editing: { place, view, verdict, locate } }: { editing: Editing }): JSX.Element {
+function EarlierTexts({ draft, replace }: Pick<Editing, "draft" | "replace">): JSX.Element {
+  const texts = replacedTexts(draft);
+  return texts.length === 0 ? <></> : (
+    <select class="earlier" aria-label="Earlier texts" value="" onChange={(event) => replace(texts[Number(event.currentTarget.value)])}>
+      <option value="" disabled>Earlier texts</option>
+      {texts.map((text, at) => <option value={at}>{text.trim().split("\n")[0].slice(0, 60)}</option>)}
+    </select>
+  );
+}
+
+export function Editor({ editing: { place, view, draft, replace, verdict, locate } }: { editing: Editing }): JSX.Element {
   const item = (finding: Finding, tone: string): JSX.Element => {
     const at = view && locate(finding, view.state.doc);
     const go = (): void => {
@@ -130,6 +144,7 @@ export function Editor({ editing: { place, view, verdict, locate } }: { editing:
   return (
     <>
       <div class="card code" ref={place} />
+      <EarlierTexts draft={draft} replace={replace} />
       <ul class="findings" aria-label="Problems" aria-live="polite">
         {verdict?.problems.slice().sort((a, b) => a.line - b.line).map((finding) => item(finding, "bad"))}
         {verdict?.warnings.map((finding) => item(finding, "warning"))}

@@ -4,13 +4,17 @@ import { SQLDialect, sql } from "@codemirror/lang-sql";
 import type { Extension } from "@codemirror/state";
 import type { JSX } from "preact";
 import { useRef, useState } from "preact/hooks";
-import { NAMED_JOBS, request, type StatementResult, type Verdict } from "../api";
+import { NAMED_JOBS, type StatementResult, type Verdict } from "../api";
+import { SQL_DRAFT } from "../drafts";
 import { Graph } from "../job/graph";
 import { Review } from "../named/review";
-import { Card, Rows, SQL_DRAFT, useFetch, useTitle } from "../parts";
-import { Editor, refused, useEditor, type Locate } from "./code";
+import { Card, Rows, useFetch, useTitle } from "../parts";
+import { Editor, useEditor, type Locate } from "./code";
 import { SCRIPTS } from "./examples";
 import { QueryResult } from "./result";
+import { Repeated, StillRunning, useStart } from "./start";
+
+const RUN = "/api/sql/run";
 
 interface Setting { sql: string | null }
 interface Connector { name: string; sql: boolean; help: string; options: Setting[]; source?: { settings: Setting[] }; sink?: { settings: Setting[] } }
@@ -76,19 +80,20 @@ function Outcome({ result }: { result: StatementResult }): JSX.Element {
 export function SqlPage(): JSX.Element {
   useTitle("SQL");
   const { language, learn } = useSql();
-  const [results, setResults] = useState<StatementResult[] | "running">([]);
+  const [results, setResults] = useState<StatementResult[]>([]);
+  const starting = useStart(RUN);
   const run = async (): Promise<void> => {
-    if (results === "running") return;
-    setResults("running");
-    const verdict = await request<Verdict>("POST", "/api/sql/run", { text: editing.text }).catch(refused);
+    setResults([]);
+    const verdict = (await starting.start({ text: editing.text }))?.verdict;
+    if (!verdict) return;
     editing.setVerdict(verdict);
     setResults(verdict.results.filter((result) => !verdict.problems.length || !isSilent(result)));
   };
   const editing = useEditor({ name: SQL_DRAFT, initial: Object.values(SCRIPTS)[0], language, locate, check: ["/api/sql/check", {}], run });
   learn(editing.verdict);
   const script = { language: "sql", text: editing.text, parameters: {} };
-  const outcomes = results === "running" ? [] : results;
-  const isOnlyDone = outcomes.length > 0 && outcomes.every(isSilent);
+  const outcomes = results.filter(({ job_id }) => !starting.repeated.includes(job_id ?? ""));
+  const isOnlyDone = results.length > 0 && results.every(isSilent);
   return (
     <>
       <div class="title">
@@ -99,11 +104,12 @@ export function SqlPage(): JSX.Element {
             <option value="" disabled>Examples</option>
             {Object.keys(SCRIPTS).map((name) => <option>{name}</option>)}
           </select>
-          <Review label="Apply" title="Apply the script as a named job?" confirm="Apply" path={NAMED_JOBS} body={script} after={script} />
-          <button class="primary" disabled={results === "running"} onClick={run}>{results === "running" ? "Starting…" : "Run"}</button>
+          <Review label="Apply" title="Apply the script as a named job?" confirm="Apply" path={NAMED_JOBS} body={script} after={script}><StillRunning path={RUN} /></Review>
+          <button class="primary" disabled={starting.isBusy} onClick={run}>{starting.isBusy ? "Starting…" : "Run"}</button>
         </div>
       </div>
       <Editor editing={editing} />
+      <Repeated starting={starting} run={run} />
       {outcomes.map((result) => <Outcome result={result} />)}
       {isOnlyDone && <div class="notice" role="status">The statements were carried out. Only those in the catalog cluster last. A SELECT or an INSERT starts a job.</div>}
       {editing.verdict?.plans.map((plan, at, all) => <Card title={all.length > 1 ? `Plan of job ${at + 1}` : "Plan"}><Graph plan={plan} /></Card>)}

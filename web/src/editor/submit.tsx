@@ -1,14 +1,17 @@
 // The editor of job files: all problems in place, the plan as a graph, and submission.
 import { yaml } from "@codemirror/lang-yaml";
 import type { JSX } from "preact";
-import { useMemo, useState } from "preact/hooks";
-import { NAMED_JOBS, newKey, request, type Verdict } from "../api";
+import { NAMED_JOBS } from "../api";
+import { useDraft } from "../drafts";
 import { Graph } from "../job/graph";
 import { Review } from "../named/review";
 import { navigateFromHere } from "../navigation";
 import { Card, Field, useTitle } from "../parts";
-import { Editor, refused, useEditor, type Locate } from "./code";
+import { Editor, useEditor, type Locate } from "./code";
 import { JOB_FILE } from "./examples";
+import { Repeated, StillRunning, useStart } from "./start";
+
+const SUBMIT = "/api/jobs";
 
 /** A problem names an operator and a field, or a line where the text is no YAML. */
 export const locate: Locate = ({ operator, field, reason }, text) => {
@@ -31,18 +34,15 @@ export function readParameters(text: string): Record<string, string> {
 
 export function SubmitPage(): JSX.Element {
   useTitle("Submit");
-  const [[parameters, setParameters], [restorePath, setRestorePath]] = [useState(""), useState("")];
-  const [isBusy, setBusy] = useState(false);
-  // If the answer is lost, a second try starts no second job.
-  const key = useMemo(newKey, []);
+  const [parameters, setParameters] = useDraft("parameters of the job file");
+  const [restorePath, setRestorePath] = useDraft("savepoint of the job file");
+  const starting = useStart(SUBMIT);
   const run = async (): Promise<void> => {
     const navigate = navigateFromHere();
-    setBusy(true);
-    const file = { text: editing.text, parameters: readParameters(parameters), restore_path: restorePath.trim(), key };
-    const verdict = await request<Verdict>("POST", "/api/jobs", file).catch(refused);
-    editing.setVerdict(verdict);
-    setBusy(false);
-    if (verdict.results.length) navigate(`#/jobs/${verdict.results[0].job_id}`);
+    const answer = await starting.start({ text: editing.text, parameters: readParameters(parameters), restore_path: restorePath.trim() });
+    if (!answer) return;
+    editing.setVerdict(answer.verdict);
+    if (answer.isNew) navigate(`#/jobs/${answer.verdict.results[0].job_id}`);
   };
   const check: [string, object] = ["/api/check", { parameters: readParameters(parameters) }];
   const editing = useEditor({ name: "Job file", initial: JOB_FILE, language: yaml(), locate, check, run });
@@ -53,18 +53,21 @@ export function SubmitPage(): JSX.Element {
         <h1>Submit a job file</h1>
         <div class="buttons">
           <input type="file" aria-label="Open a job file" accept=".yaml,.yml,.json" onChange={(event) => event.currentTarget.files?.[0]?.text().then(editing.replace)} />
-          <Review label="Apply" title="Apply the file as a named job?" confirm="Apply" path={NAMED_JOBS} body={{ ...declared, restore_path: restorePath.trim() }} after={declared} />
-          <button class="primary" disabled={isBusy} onClick={run}>{isBusy ? "Submitting…" : "Submit"}</button>
+          <Review label="Apply" title="Apply the file as a named job?" confirm="Apply" path={NAMED_JOBS} body={{ ...declared, restore_path: restorePath.trim() }} after={declared}>
+            <StillRunning path={SUBMIT} />
+          </Review>
+          <button class="primary" disabled={starting.isBusy} onClick={run}>{starting.isBusy ? "Submitting…" : "Submit"}</button>
         </div>
       </div>
+      <Repeated starting={starting} run={run} />
       <div class="beside">
         <div><Editor editing={editing} /></div>
         <div class="card options">
           <Field label="Parameters" hint="One NAME=VALUE per line, for ${NAME} in the text or a configuration key. Paths are those of the workers.">
-            <textarea rows={6} spellcheck={false} onInput={(event) => setParameters(event.currentTarget.value)} />
+            <textarea rows={6} spellcheck={false} value={parameters} onInput={(event) => setParameters(event.currentTarget.value)} />
           </Field>
           <Field label="Start from a savepoint" hint="Its directory. Empty to start without state.">
-            <input onInput={(event) => setRestorePath(event.currentTarget.value)} />
+            <input value={restorePath} onInput={(event) => setRestorePath(event.currentTarget.value)} />
           </Field>
         </div>
       </div>

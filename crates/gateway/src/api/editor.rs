@@ -186,6 +186,8 @@ pub(super) struct Script {
     /// Values for `${name}`, and configuration keys.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
+    /// With the same key, an `INSERT` that is sent again starts no second job. Another script needs another.
+    key: Option<String>,
 }
 
 pub(super) async fn words(call: Call, _: Nothing) -> Result<Json<Value>> {
@@ -236,8 +238,8 @@ fn checked(script: &Script, mut session: Session, config: &GatewayConfig) -> Ver
 }
 
 pub(super) async fn run_sql(call: Call, script: Script) -> Result<Json<Verdict>> {
-    let run =
-        sql::run(&call, &mut call.gateway().config.session.clone(), script.text, script.parameters).await?;
+    let mut session = call.gateway().config.session.clone();
+    let run = sql::run(&call, &mut session, script.text, script.parameters, script.key).await?;
     let mut results = Vec::new();
     for outcome in run.outcomes {
         results.push(match outcome {

@@ -105,11 +105,13 @@ fn check_jobs(steps: &[Step]) -> Result<(), &'static str> {
 }
 
 /// Checks all statements of a script, and then carries them out in their order. Its jobs run side by side.
+/// With the same `key`, its inserts start no second job.
 pub(crate) async fn run(
     call: &Call,
     session: &mut Session,
     script: String,
     parameters: BTreeMap<String, String>,
+    key: Option<String>,
 ) -> Result<Run> {
     let mut run = Run::default();
     let script = dbt_seed::with_exact_numbers(call, session, script).await;
@@ -140,7 +142,8 @@ pub(crate) async fn run(
             Step::Insert(mut job) => {
                 let path = dbt::prepare_restore(&call.cluster, &script, &mut job).await;
                 let Some(path) = run.note(path, Position::default()) else { break };
-                let Some(job_id) = run.submit(call, &job, path).await? else { break };
+                let key = key.as_ref().map_or_else(random_id, |key| Ok(format!("{key}/{index}")))?;
+                let Some(job_id) = run.submit(call, &job, path, key).await? else { break };
                 let is_awaited =
                     job.settings.get("table.dml-sync").is_some_and(|of| of.eq_ignore_ascii_case("true"));
                 Outcome::Job { job_id, is_awaited }
@@ -165,7 +168,9 @@ impl Run {
     /// Starts a `SELECT`; `None` after recording why it was refused.
     async fn query(&mut self, call: &Call, job: PreparedJob, result: ResultStream) -> Result<Option<Query>> {
         let job = with_result_sink(job, &result);
-        let Some(job_id) = self.submit(call, &job, String::new()).await? else { return Ok(None) };
+        // The rows of a job go to one reader, so a query that is sent again needs a new job.
+        let key = random_id()?;
+        let Some(job_id) = self.submit(call, &job, String::new(), key).await? else { return Ok(None) };
         let zone =
             TimeZone::parse(job.settings.time_zone()).ok_or_else(|| ApiError::internal("no time zone"))?;
         Ok(Some(Query::new(call.cluster.clone(), job_id, result.columns, zone)))
@@ -177,6 +182,7 @@ impl Run {
         call: &Call,
         job: &PreparedJob,
         restore_path: String,
+        key: String,
     ) -> Result<Option<String>> {
         let submission = v1::SubmitJobRequest {
             job: Some(convert::job_to_proto(&job.job)),
@@ -185,7 +191,7 @@ impl Run {
         };
         let has_results =
             self.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Job { .. } | Outcome::Rows { .. }));
-        let answer = match call.cluster.submit(random_id()?, submission).await {
+        let answer = match call.cluster.submit(key, submission).await {
             // The caller must learn of the jobs and savepoints before it.
             Err(error) if has_results => return Ok(self.note(Err(error), Position::default())),
             answer => answer?,

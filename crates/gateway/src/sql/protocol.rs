@@ -145,7 +145,7 @@ async fn execute(call: Call, Statement { statement, execution_config }: Statemen
     let mut running = AbortOnDropHandle::new(tokio::spawn(async move {
         // On a copy, so that the keys do not stay if the client goes away meanwhile.
         let mut next = declared.clone();
-        let run = run(&call, &mut next, statement, keys).await;
+        let run = run(&call, &mut next, statement, keys, None).await;
         let zone = TimeZone::parse(next.settings().time_zone());
         next.restore_settings(&before);
         *declared = next;
