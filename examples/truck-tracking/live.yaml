@@ -83,7 +83,8 @@ operators:
   - {uid: silent_rows, kind: project, input: silences, columns: [truck_id, epoch_millis(received_at) AS last_heard]}
   - {uid: silent_file, kind: file_sink, input: silent_rows, path: "${output}/silent.csv", format: csv}
   - {uid: shown_silences, kind: project, input: silences, columns: [truck_id, received_at AS last_heard, region]}
-  - {uid: silent_trucks, kind: live, input: shown_silences, key: [truck_id]}
+  # A truck stays in this table when it reports again.
+  - {uid: last_silences, kind: live, input: shown_silences, key: [truck_id]}
 
   # Reports that arrived broken.
   - {uid: broken, kind: append_sink, input: fleet.dead_letter, path: "${output}/broken.jsonl", format: json}

@@ -3,6 +3,7 @@ import type { JSX, TargetedSubmitEvent } from "preact";
 import { useState } from "preact/hooks";
 import { request, type Caller, type Role } from "./api";
 import { sentence, time } from "./format";
+import { dropLogout, isLogoutPending } from "./logout";
 import { Card, Confirm, Download, Empty, Field, Loading, Problem, Table, useCaller, useFetch, useTitle } from "./parts";
 
 interface Token { name: string; role: Role; jobs: string; created_at_unix_ms: number; expires_at_unix_ms: number }
@@ -16,12 +17,21 @@ export function Login({ done }: { done(caller: Caller): void }): JSX.Element {
   const submit = (event: TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const token = new FormData(event.currentTarget).get("token");
-    request<Caller>("POST", "/api/login", { token }).then(done, (refusal: Error) => setError(refusal.message));
+    const enter = (caller: Caller): void => {
+      dropLogout();
+      done(caller);
+    };
+    request<Caller>("POST", "/api/login", { token }).then(enter, (refusal: Error) => setError(refusal.message));
   };
   return (
     <main class="login">
       <form class="card" onSubmit={submit}>
         <h1 class="brand">Log in to Weir</h1>
+        {isLogoutPending() && (
+          <div class="notice warning" role="status">
+            You are logged out, but the browser keeps your token until this page reaches the gateway. On a shared computer, delete this site's cookies.
+          </div>
+        )}
         <Field label="Token"><input name="token" type="password" autocomplete="current-password" required autofocus /></Field>
         {error && <Problem>{error}</Problem>}
         <button class="primary">Log in</button>

@@ -9,6 +9,7 @@ import { ClusterPage } from "./cluster";
 import { DataSetsPage } from "./data-sets";
 import { JobPage } from "./job/page";
 import { JobsPage } from "./jobs";
+import { isLogoutPending, logOut } from "./logout";
 import { Empty, Lazy, Loading, NeedsRole, Problem, Session, THEME_CHANGED, useTheme } from "./parts";
 import { Connection, type Live } from "./socket";
 import "./style.css";
@@ -67,7 +68,6 @@ function Frame({ caller }: { caller: Caller }): JSX.Element {
     localStorage.setItem("theme", other);
     applyTheme();
   };
-  const logOut = (): Promise<void> => request("POST", "/api/logout").then(() => sessionStorage.clear()).then(() => location.reload());
   return (
     <Session.Provider value={session}>
       <header class="top">
@@ -103,7 +103,7 @@ function App(): JSX.Element {
         setState(refusal);
         setTimeout(ask, 2000);
       });
-    void ask();
+    void (isLogoutPending() ? logOut() : ask());
   }, []);
   if (state === "logged out") return <Login done={setState} />;
   if (state instanceof Error) return <main><h1>Weir</h1><Problem>{state.message}</Problem></main>;

@@ -115,8 +115,9 @@ export function save(name: string, extension: string, text: string): void {
   URL.revokeObjectURL(href);
 }
 
-export function Download({ name, rows }: { name: string; rows: () => (string | null)[][] }): JSX.Element {
-  return <button onClick={() => save(name, "csv", csv(rows()))}>Download CSV</button>;
+/** `part` says which rows the file has, if not all. */
+export function Download({ name, part, rows }: { name: string; part?: string; rows: () => (string | null)[][] }): JSX.Element {
+  return <button onClick={() => save(name, "csv", csv(rows()))}>Download {part ?? "CSV"}</button>;
 }
 
 export function Field({ label, hint, children }: { label: string; hint?: string } & Children): JSX.Element {

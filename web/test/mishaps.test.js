@@ -1,5 +1,6 @@
 // What the console does when a click is repeated, an answer is lost, a list is long or a process dies.
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, afterEach, before, describe, it } from "node:test";
 import { Cluster, SMALL_JOB, browser, eventually } from "./cluster.js";
@@ -10,6 +11,15 @@ CREATE TABLE numbers (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = 
 CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole');
 INSERT INTO nowhere SELECT n FROM numbers;`;
 
+const sequence = (end, more = "") =>
+  `CREATE TABLE ids (id INT) WITH ('connector' = 'datagen', 'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '${end}' ${more});`;
+
+it("finds the pauses that a new leader has measured from its own start", async () => {
+  const { understatedPauses } = await import("../src/job/facts.ts");
+  const kinds = ["running", "not-adopted", "scheduled", "running", "output-resumed", "restarting", "running", "output-resumed"];
+  assert.deepEqual(understatedPauses(kinds.map((kind, number) => ({ kind, number }))).map(({ number }) => number), [3, 4]);
+});
+
 describe("mishaps", () => {
   let cluster, chromium, page, see, press, type, check;
 
@@ -17,6 +27,17 @@ describe("mishaps", () => {
   const leave = () => open("/catalog").then(() => see("The cluster keeps no tables"));
   const shownText = async () => (await page.locator(".cm-line").allTextContents()).join("\n");
   const shows = (text) => eventually(`the editor has ${text}`, async () => (await shownText()) === text);
+  const region = (name) => page.getByRole("region", { name, exact: true });
+  const column = (name, at) => region(name).locator(`td:nth-child(${at})`).allTextContents();
+  const download = async (label) => {
+    const [file] = await Promise.all([page.waitForEvent("download"), press(label)]);
+    return readFileSync(await file.path(), "utf8").trimEnd().split(/\r?\n/);
+  };
+  const query = async (text) => {
+    await open("/sql");
+    await type(text);
+    await press("Run");
+  };
   const summaries = async () => (await cluster.json("GET", "/api/jobs")).jobs.map(({ summary }) => summary);
   const runCount = async (wanted) => (await summaries()).filter(({ name }) => name === wanted).length;
   const named = (name) => cluster.json("GET", `/api/named-jobs/${name}`);
@@ -121,5 +142,76 @@ describe("mishaps", () => {
     await apply("sql", revision("another", 200));
     await open("/jobs/edited/edit");
     await shows(revision("another", 200));
+  });
+
+  it("shows the first rows of a sorted result, pages through it and downloads it whole", async () => {
+    await query(`${sequence(12_000)} SELECT id FROM ids ORDER BY id DESC`);
+    await page.getByText("Complete", { exact: true }).waitFor();
+    await see("1 to 200 of 12,000");
+    assert.equal((await column("Result", 1))[0], "12000");
+    await press("Next");
+    await see("201 to 400 of 12,000");
+    assert.equal((await column("Result", 1))[0], "11800");
+    await check("paged-result");
+    const lines = await download("Download CSV");
+    assert.deepEqual([lines.length, lines[1], lines.at(-1)], [12_001, '"12000"', '"1"']);
+  });
+
+  it("says that a result is cut, and what a sorted result waits for", async () => {
+    await query(`${sequence(100_001, ", 'rows-per-second' = '1000000'")} SELECT id FROM ids`);
+    await see("stopped after its first 100,000 rows");
+    await page.getByText("Incomplete", { exact: true }).waitFor();
+    await page.getByRole("button", { name: "Download the first 100,000" }).waitFor();
+    await query(`${sequence(100_000, ", 'rows-per-second' = '5'")} SELECT id FROM ids ORDER BY id DESC`);
+    await see(/comes when all input is read. Read so far: [1-9]/);
+  });
+
+  it("says that a ranking is not in order, sorts it, and outlives a cut of the network", async () => {
+    await query(`CREATE TABLE dice (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '50', 'fields.n.min' = '8', 'fields.n.max' = '11');
+      SELECT n, COUNT(*) AS total FROM dice GROUP BY n ORDER BY n DESC LIMIT 4`);
+    await see("do not arrive in the order");
+    await page.getByLabel("Sort by").selectOption("n, descending");
+    await eventually("they are sorted", async () => (await column("Result", 1)).join() === "11,10,9,8");
+    await page.route("**/result/**", (route) => route.abort());
+    await see("No rows arrive");
+    await check("ranking");
+    const before = (await column("Result", 2)).join();
+    await page.unroute("**/result/**");
+    await eventually("the counts rise", async () => (await column("Result", 2)).join() !== before);
+    await press("Stop");
+  });
+
+  it("says how much of a live table it downloads, and that counts are unknown without a worker", async () => {
+    const id = await cluster.run(`${SMALL_JOB.replace("trucks: 20", "trucks: 250")}  - {uid: listed, kind: live, input: reports, key: [truck_id]}`);
+    await open(`/jobs/${id}/live/listed`);
+    await see("200 of 250");
+    assert.equal((await download("Download these 200 rows")).length, 201);
+    cluster.workers.pop().kill("SIGKILL");
+    await open(`/jobs/${id}`);
+    await page.locator(".figures div", { hasText: "Late · bad records" }).getByText("unknown").waitFor();
+    await check("unknown");
+    await open(`/jobs/${id}/dead-letters`);
+    await see("Unknown while the job's tasks do not run");
+    await cluster.addWorker();
+    await see("No bad records");
+    await open(`/jobs/${id}/map`);
+    await see("A restart empties the map");
+  });
+
+  // The last test, because it closes the cluster.
+  it("logs out while the gateway does not answer", async () => {
+    cluster.token = cluster.weir("token", "create", "root", "--role", "admin");
+    await open("/jobs");
+    await page.getByLabel("Token", { exact: true }).fill(cluster.token);
+    await press("Log in");
+    await page.route("**/api/logout", (route) => route.abort());
+    await press("Log out");
+    await see("You are logged out");
+    await page.reload();
+    await see("You are logged out");
+    await check("logged-out");
+    await Promise.all([page.waitForEvent("load"), page.unroute("**/api/logout")]);
+    await page.getByLabel("Token", { exact: true }).waitFor();
+    assert.deepEqual(await page.context().cookies(), []);
   });
 });

@@ -3,6 +3,7 @@ import type { JSX } from "preact";
 import type { Checkpoint, Health, Job } from "../api";
 import { bytes, count, duration, preciseTime, sentence, time } from "../format";
 import { Badge, Card, Empty, Figures, Table } from "../parts";
+import { understatedPauses } from "./facts";
 
 const PHASES = [
   ["start_delay_us", "Barrier under way"],
@@ -63,8 +64,11 @@ function tone(kind: string): Health {
   return /running|resumed|restored|finished|back|kept|adopted|savepoint/.test(kind) ? "GOOD" : "ENDED";
 }
 
+const UNDERSTATED = "counted from the start of the new leader; the whole pause is not known, and may be much longer";
+
 export function Timeline({ job }: { job: Job }): JSX.Element {
   const { events = [], forgotten_count = 0 } = job.timeline ?? {};
+  const understated = understatedPauses(events);
   return (
     <Card title="Events, newest first" aside={forgotten_count > 0 && <span class="muted">{count(forgotten_count)} older ones are forgotten</span>}>
       <ol class="timeline">
@@ -72,7 +76,7 @@ export function Timeline({ job }: { job: Job }): JSX.Element {
           <li key={event.number}>
             <time>{preciseTime(event.at_unix_ms)}</time>
             <span><Badge health={tone(event.kind)}>{event.kind.replaceAll("-", " ")}</Badge></span>
-            <span>{event.text}</span>
+            <span>{event.text}{understated.includes(event) && ` (${UNDERSTATED})`}</span>
           </li>
         ))}
       </ol>

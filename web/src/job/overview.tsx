@@ -6,6 +6,7 @@ import { withControls } from "../controls";
 import { bytes, compact, count, duration, percent, plural, rate, sentence, time } from "../format";
 import { Card, Figures, Meter, Said, Table, useCaller } from "../parts";
 import { Chart } from "./chart";
+import { hasCounts } from "./facts";
 import { Graph, hasOperator } from "./graph";
 import { placeOf, placeOfEdge } from "./inspect";
 
@@ -17,7 +18,7 @@ function skew(vertex: Vertex): string {
 }
 
 /** `rows` is the address of the samples of rows, if they can be had. */
-function VertexDetails({ vertex, rows }: { vertex: Vertex; rows: string | null }): JSX.Element {
+function VertexDetails({ vertex, rows, isCounted }: { vertex: Vertex; rows: string | null; isCounted: boolean }): JSX.Element {
   const of = (rates: number[] | undefined, at: number): string => (rates ? rate(rates[at]) : "–");
   const first = vertex.roles[0] === "source" ? "records_out_per_s" : "records_in_per_s";
   const most = Math.max(1, ...vertex.subtasks.map(({ rates }) => rates?.[first][0] ?? 0));
@@ -28,8 +29,8 @@ function VertexDetails({ vertex, rows }: { vertex: Vertex; rows: string | null }
           <>{rows ? <a href={`${rows}/${placeOf(vertex, one.operator)}`} title="Sample its rows">{one.operator}</a> : one.operator} <span class="muted">{one.kind}</span></>,
           of(vertex.rates?.records_in_per_s, at),
           of(vertex.rates?.records_out_per_s, at),
-          count(one.late_records),
-          count(one.bad_records),
+          isCounted ? count(one.late_records) : "–",
+          isCounted ? count(one.bad_records) : "–",
           <time>{time(one.watermark_out_unix_us / 1000)}</time>,
         ])} />
       </Card>
@@ -39,7 +40,7 @@ function VertexDetails({ vertex, rows }: { vertex: Vertex; rows: string | null }
           <Meter share={(rates?.[first][0] ?? 0) / most}>{of(rates?.[first], 0)}</Meter>,
           <Meter share={rates?.busy ?? 0}>{percent(rates?.busy ?? 0)}</Meter>,
           <Meter share={rates?.back_pressured ?? 0} tone="warning">{percent(rates?.back_pressured ?? 0)}</Meter>,
-          bytes(one.metrics.state_bytes),
+          isCounted ? bytes(one.metrics.state_bytes) : "–",
         ])} />
       </Card>
     </div>
@@ -80,6 +81,7 @@ export function Overview({ job, samples, now, home }: { job: Job; samples: Sampl
   const checkpoint = job.checkpoints?.latest.find(({ status }) => status === "COMPLETED");
   const rows = may(useCaller(), "OPERATOR") && !job.summary.ended_at_unix_ms ? `${home}/rows` : null;
   const has = (field: keyof Sample): boolean => samples.some((sample) => sample[field] !== null);
+  const isCounted = hasCounts(job);
   const cost = vitals.cpu_s_per_million_records;
   return (
     <>
@@ -87,8 +89,8 @@ export function Overview({ job, samples, now, home }: { job: Job; samples: Sampl
       <Figures all={[
         ["Records in", rate(vitals.records_in_per_s)],
         ["Records out", rate(vitals.records_out_per_s)],
-        vitals.lag_ms === null ? ["Records read", count(job.source_records)] : ["Lag", duration(vitals.lag_ms)],
-        ["Late · bad records", `${count(job.late_records)} · ${count(job.bad_records)}`],
+        vitals.lag_ms === null ? ["Records read", isCounted ? count(job.source_records) : "unknown"] : ["Lag", duration(vitals.lag_ms)],
+        ["Late · bad records", isCounted ? `${count(job.late_records)} · ${count(job.bad_records)}` : "unknown"],
         cost === null ? ["Cost", "–"] : ["Cost", compact(cost), "CPU-s per million records"],
         // A new leader knows only the ids of earlier checkpoints.
         !checkpoint?.triggered_at_unix_ms ? ["Last checkpoint", checkpoint ? "before the election" : "none"] : [
@@ -105,7 +107,7 @@ export function Overview({ job, samples, now, home }: { job: Job; samples: Sampl
             <Graph plan={job} selected={vertex.vertex_id} select={choose} bottleneck={vitals.bottleneck_vertex_id} failed={failed}
               linkOf={rows ? (edge) => `${rows}/${placeOfEdge(edge)}` : undefined} />
           </Card>
-          <VertexDetails vertex={vertex} rows={rows} />
+          <VertexDetails vertex={vertex} rows={rows} isCounted={isCounted} />
         </>
       )}
       {samples.length > 1 && (

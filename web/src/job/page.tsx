@@ -11,6 +11,7 @@ import { nameFor, statusOf, statusOfRun } from "../named/status";
 import { JobText } from "../named/text";
 import { Badge, Confirm, Empty, ErrorCode, Field, Lazy, Loading, NeedsRole, Problem, Said, Session, useCaller, useFetch, useTitle } from "../parts";
 import type { Live } from "../socket";
+import { hasKind } from "./facts";
 import { Checkpoints, Timeline } from "./history";
 import { Logs, RowSample } from "./inspect";
 import { Configuration, Overview } from "./overview";
@@ -21,7 +22,6 @@ const OF_OPERATORS = ["rules", "live", "logs", "rows", "data-sets", "definition"
 /** For so long after a restart, the coordinator says that the job has just recovered. */
 const RECENT_RESTART_MS = 10_000;
 
-const hasKind = (job: Job, wanted: string): boolean => job.vertices.some((vertex) => vertex.metrics.operators.some(({ kind }) => kind === wanted));
 /** Nobody would read the rows of a query, and unpublished output needs `weir publish`. */
 const canStartAgain = (job: Job): boolean => job.summary.ended_at_unix_ms > 0 && !job.has_unpublished_output && !hasKind(job, "result_sink");
 

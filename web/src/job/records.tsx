@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 import { may, type Job, type LiveRows, type LiveSink } from "../api";
 import { bytes, count, plural, sentence, time } from "../format";
 import { Badge, Card, Download, Empty, ErrorCode, Loading, Meter, Problem, Rows, Table, useCaller, useFetch, type Fetched } from "../parts";
+import { hasCounts } from "./facts";
 
 /** The rows of a live sink, anew each second. `null` asks for none. */
 export function useLiveRows(job: Job, sink: LiveSink, filter: Record<string, string> | null): Fetched<LiveRows> {
@@ -16,15 +17,17 @@ export function told({ rows, match_count, missing_subtask_count }: LiveRows): st
 }
 
 export const AHEAD = "Live rows may be ahead of the last checkpoint, and go back after a failure.";
+export const EMPTIED = "After a rebuild or a rewind, a live table has only the rows that have changed since.";
 
 export function LiveTable({ job, sink }: { job: Job; sink: LiveSink }): JSX.Element {
   const [search, setSearch] = useState("");
   const { data, error } = useLiveRows(job, sink, { search, limit: "200" });
+  const isCut = !!data && (data.rows.length < data.match_count || data.missing_subtask_count > 0);
   const aside = (
     <>
       {data && <span class="muted">{told(data)}</span>}
       <input type="search" aria-label="Search by key" placeholder={`Search ${sink.key.join(", ")}`} onInput={(event) => setSearch(event.currentTarget.value)} />
-      {data && <Download name={sink.operator} rows={() => [data.columns, ...data.rows.map((row) => row.values)]} />}
+      {data && <Download name={sink.operator} part={isCut ? `these ${plural(data.rows.length, "row")}` : undefined} rows={() => [data.columns, ...data.rows.map((row) => row.values)]} />}
     </>
   );
   return (
@@ -32,10 +35,10 @@ export function LiveTable({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elem
       {error && <Problem>{error}</Problem>}
       <Card title="Newest keys first" aside={aside}>
         {!data ? !error && <Loading /> : data.rows.length === 0
-          ? <Empty title={search ? "No key matches" : "No rows yet"} />
+          ? <Empty title={data.missing_subtask_count ? "Waiting for its tasks" : search ? "No key matches" : "No rows yet"} />
           : <Rows label={sink.operator} columns={data.columns} rows={data.rows.map((row) => row.values)} />}
       </Card>
-      <p class="muted">{AHEAD}</p>
+      <p class="muted">{AHEAD} {EMPTIED}</p>
     </>
   );
 }
@@ -74,8 +77,8 @@ export function DeadLetters({ job }: { job: Job }): JSX.Element {
   return (
     <>
       {job.dropped_records > 0 && <Untaken job={job} />}
-      <Card title="Reasons since the last restart" aside={<span class="muted">{plural(job.bad_records, "bad record")} in all</span>}>
-        {reasons.length === 0 ? <Empty title={job.bad_records > 0 ? "None since then" : "No bad records"} /> : (
+      <Card title="Reasons since the last restart" aside={hasCounts(job) && <span class="muted">{plural(job.bad_records, "bad record")} in all</span>}>
+        {reasons.length === 0 ? <Empty title={!hasCounts(job) ? "Unknown while the job's tasks do not run" : job.bad_records > 0 ? "None since then" : "No bad records"} /> : (
           <Table label="Reasons" columns={["Operator", "Code", "Records#", "First example"]} rows={reasons.sort((a, b) => b.count - a.count).map((reason) => [
             reason.operator,
             <ErrorCode code={reason.code} />,

@@ -3,6 +3,7 @@ import type { JSX } from "preact";
 import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { may, type Fences, type Job, type LiveRow, type LiveRows, type LiveSink } from "../api";
 import { count, plural, sentence } from "../format";
+import { hasKind } from "../job/facts";
 import { AHEAD, told, useLiveRows } from "../job/records";
 import { Card, colour, Empty, Loading, Problem, Rows, Session, useFetch, useTheme } from "../parts";
 import type { Legend } from "../socket";
@@ -141,7 +142,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
     surface.redraw();
   }, [surface, legend, hidden, theme]);
 
-  const hasFences = seesRows && job.vertices.some((vertex) => vertex.metrics.operators.some(({ kind }) => kind === "geofence"));
+  const hasFences = seesRows && hasKind(job, "geofence");
   const { data: fenced, error: fenceError } = useFetch<Fences>(hasFences ? `/api/jobs/${job.summary.job_id}/fences` : null, FENCES_PAUSE_MS);
   const [showsFences, setShowsFences] = useState(true);
   useEffect(() => {
@@ -182,6 +183,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
   return (
     <>
       {legend.is_cut && <div class="notice warning">The map has more than two million points. The others are not drawn.</div>}
+      {job.restart_count > 0 && <div class="notice">The job has restarted. A restart empties the map, and each key returns with its next row.</div>}
       {fenceError && <div class="notice warning">The fences cannot be read: {fenceError}</div>}
       {!!fenced?.omitted_count && <div class="notice warning">The map draws 10,000 fences with 200,000 points at most, and leaves out {plural(fenced.omitted_count, "fence")}.</div>}
       <div class={others.length ? "map-page with-alerts" : "map-page"}>
@@ -215,7 +217,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
         </div>
         {others.length > 0 && <div class="side">{others.map((other) => <Alerts key={other.operator} job={job} sink={other} mapKey={sink.key} find={find} />)}</div>}
       </div>
-      <p class="muted">{AHEAD} Borders: Natural Earth. Towns: GeoNames, CC BY 4.0.</p>
+      <p class="muted">{AHEAD} The map has only the keys that have had a row since the tasks last started. Borders: Natural Earth. Towns: GeoNames, CC BY 4.0.</p>
       {seesRows && (
         <Card title={search ? "Found" : "In view"} aside={<>
           {rows && <span class="muted">{told(rows)}</span>}

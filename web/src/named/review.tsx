@@ -4,6 +4,7 @@ import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { NAMED_JOBS, newKey, request, revisionPath, type Applied, type Health, type JobDocument, type StateVerdict, type WayOn } from "../api";
 import { CONTROL } from "../controls";
 import { finding } from "../format";
+import { EMPTIED } from "../job/records";
 import { navigateFromHere } from "../navigation";
 import { Badge, Confirm, Problem, Said, Table } from "../parts";
 import { FromNowOn, History, KeepRows, RebuildAnyway, Tick, Ways, type Choices, type Choosing } from "./choices";
@@ -131,6 +132,7 @@ function DryRun({ pass, ...order }: Order & { pass(passed: Passed | null): void 
       {readsHistory && <History {...choosing} />}
       {(readsHistory || isRewind) && <KeepRows {...choosing} />}
       {answer && <Cautions answer={answer} isRestore={!!body.restore_path} />}
+      {(choices.rebuild || isRewind) && answer?.verdicts.some(({ kind }) => kind === "live") && <div class="notice warning">{EMPTIED}</div>}
       {answer && answer.verdicts.length > 0 && (
         <div class="card"><Verdicts all={answer.verdicts} canDiscard={!!after} {...choosing} /></div>
       )}
