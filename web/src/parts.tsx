@@ -15,11 +15,18 @@ export function useTitle(title: string): void {
   useEffect(() => void (document.title = `${title} · Weir`), [title]);
 }
 
-export interface Fetched<T> { data: T | null; error: string | null; status?: number; reload(): void }
+export interface Fetched<T> {
+  data: T | null;
+  error: string | null;
+  status?: number;
+  /** Whether they are still those of the path before. */
+  isStale: boolean;
+  reload(): void;
+}
 
 /** Asks for a path, and again after each pause while the tab is visible. `null` asks for nothing. */
 export function useFetch<T>(path: string | null, pauseMs?: number): Fetched<T> {
-  const [state, setState] = useState<Omit<Fetched<T>, "reload">>({ data: null, error: null });
+  const [state, setState] = useState<Pick<Fetched<T>, "data" | "error" | "status"> & { path?: string }>({ data: null, error: null });
   const [round, setRound] = useState(0);
   useEffect(() => {
     let [isWanted, timer] = [true, 0];
@@ -29,7 +36,7 @@ export function useFetch<T>(path: string | null, pauseMs?: number): Fetched<T> {
       if (path === null) return setState({ data: null, error: null });
       if (isFirst || !document.hidden) {
         const next = await request<T>("GET", path, undefined, leaving.signal).then((data) => ({ data, error: null, status: 200 }), ({ message, status }: Refusal) => ({ error: message, status }));
-        if (isWanted) setState((before) => ({ ...before, ...next }));
+        if (isWanted) setState((before) => ({ ...before, ...next, path }));
       }
       if (isWanted && pauseMs) timer = setTimeout(() => ask(false), pauseMs);
     };
@@ -40,7 +47,7 @@ export function useFetch<T>(path: string | null, pauseMs?: number): Fetched<T> {
       clearTimeout(timer);
     };
   }, [path, round, pauseMs]);
-  return { ...state, reload: () => setRound(round + 1) };
+  return { ...state, isStale: state.path !== path, reload: () => setRound(round + 1) };
 }
 
 /** Shows a part whose code is loaded when it is first needed. */

@@ -1,6 +1,6 @@
 // What the console does when a click is repeated, an answer is lost, a list is long or a process dies.
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, afterEach, before, describe, it } from "node:test";
 import { Cluster, SMALL_JOB, browser, eventually } from "./cluster.js";
@@ -196,6 +196,72 @@ describe("mishaps", () => {
     await see("No bad records");
     await open(`/jobs/${id}/map`);
     await see("A restart empties the map");
+  });
+
+  it("has one history of letters, late rows and events for a named job, and each run has its own", async () => {
+    const input = join(cluster.directory, "history");
+    mkdirSync(input);
+    const add = (name, lines) => {
+      writeFileSync(`${input}.part`, `${lines.join("\n")}\n`);
+      renameSync(`${input}.part`, join(input, name));
+    };
+    const row = (hour) => `{"at": "2024-01-01T0${hour}:00:00Z"}`;
+    add("1.json", [row(5), ...Array.from({ length: 300 }, (_, at) => `wrong ${at}`)]);
+    const { job_id: first } = await apply("yaml", `name: history
+config: {execution.checkpointing.interval: 300 ms}
+dead_letters: {budget: {share: 100%}}
+operators:
+  - {uid: in, kind: file_source, path: "${input}", format: json, watch: 200 ms, schema: [at TIMESTAMP]}
+  - {uid: timed, kind: watermark, input: in, column: at, max_out_of_orderness: 0 s}
+  - {uid: minutes, kind: window, input: timed, window: {type: tumble, size: 1 min}, aggregates: [count(*) AS n]}
+  - {uid: out, kind: blackhole, input: minutes}`);
+    const hasLetters = (id, wanted) => eventually(`${wanted} letters`, async () => (await cluster.json("GET", `/api/jobs/${id}/dead-letters`)).count === wanted);
+    await hasLetters(first, 300);
+    await cluster.json("POST", "/api/named-jobs/history/suspend");
+    await eventually("it is suspended", async () => (await named("history")).phase === "SUSPENDED");
+    await cluster.json("POST", "/api/named-jobs/history/resume");
+    const { job_id: second } = await eventually("it runs again", () => named("history").then((job) => job.job_id !== first && job.phase === "RUNNING" && job));
+    add("2.json", [row(1)]);
+    await hasLetters(second, 1);
+
+    await open("/jobs/history/dead-letters");
+    await see("1 to 200 of 301");
+    await press("Next");
+    await see("201 to 301 of 301");
+    const letters = (await download("Download all")).map((line) => JSON.parse(line));
+    assert.deepEqual([letters.length, new Set(letters.map(({ original }) => original)).size, letters[0].code], [301, 301, "late-row"]);
+    await page.getByLabel("Code", { exact: true }).selectOption("late-row");
+    await eventually("only the late row", async () => (await column("Dead letters", 2)).join() === second.slice(0, 8));
+    await check("letters");
+    await page.getByLabel("Code", { exact: true }).selectOption("");
+    await page.getByLabel("Search letters").fill("WRONG 299");
+    await eventually("only that record", async () => (await column("Dead letters", 2)).join() === first.slice(0, 8));
+    await open(`/jobs/${first}/dead-letters`);
+    await see("1 to 200 of 300");
+
+    await open("/jobs/history/timeline");
+    await page.getByRole("link", { name: first.slice(0, 8) }).first().waitFor();
+    await check("history");
+    await page.getByLabel("Search events").fill("scheduled");
+    await eventually("one event of each run", async () => (await page.locator(".timeline li").count()) === 2);
+    assert.deepEqual((await download("Download CSV")).slice(1).map((line) => line.split(",")[1]), [`"${second}"`, `"${first}"`]);
+  });
+
+  it("shows a run only its own letters from a directory that other runs have written to", async () => {
+    const ids = [];
+    for (const record of ["earlier", "later"]) {
+      const path = join(cluster.directory, `${record}.json`);
+      writeFileSync(path, `{"n": 1}\n${record}\n`);
+      ids.push(await cluster.run(`name: shared
+dead_letters: {kind: file_sink, path: "${cluster.directory}/shared-letters/", format: json}
+operators:
+  - {uid: in, kind: file_source, path: "${path}", schema: [n INT]}
+  - {uid: out, kind: blackhole, input: in}`));
+      await cluster.until(ids.at(-1), ({ summary }) => summary.state === "FINISHED");
+    }
+    await open(`/jobs/${ids[1]}/dead-letters`);
+    await region("Dead letters").waitFor();
+    assert.deepEqual(await region("Dead letters").locator("details code").allTextContents(), ["later"]);
   });
 
   // The last test, because it closes the cluster.

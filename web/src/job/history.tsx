@@ -1,10 +1,14 @@
 // What a job has been through: its checkpoints, and the timeline of its failures and recoveries.
 import type { JSX } from "preact";
-import type { Checkpoint, Health, Job } from "../api";
+import { useState } from "preact/hooks";
+import type { Checkpoint, Health, Job, JobEvent, Summary } from "../api";
 import { bytes, count, duration, preciseTime, sentence, time } from "../format";
-import { Badge, Card, Empty, Figures, Table } from "../parts";
+import { usePage } from "../paging";
+import { Badge, Card, Download, Empty, Figures, Table, useFetch } from "../parts";
 import { understatedPauses } from "./facts";
+import { useRuns } from "./runs";
 
+const RUNS_PAUSE_MS = 5000;
 const PHASES = [
   ["start_delay_us", "Barrier under way"],
   ["alignment_us", "Alignment"],
@@ -66,20 +70,48 @@ function tone(kind: string): Health {
 
 const UNDERSTATED = "counted from the start of the new leader; the whole pause is not known, and may be much longer";
 
-export function Timeline({ job }: { job: Job }): JSX.Element {
-  const { events = [], forgotten_count = 0 } = job.timeline ?? {};
+/** The events of a run, newest first. */
+function eventsOf({ summary: { job_id }, timeline }: Job): (JobEvent & { job_id: string })[] {
+  const { events = [] } = timeline ?? {};
   const understated = understatedPauses(events);
+  return events.map((event) => ({ ...event, job_id, text: understated.includes(event) ? `${event.text} (${UNDERSTATED})` : event.text })).reverse();
+}
+
+/** That of a named job has the events of all runs with its name. */
+export function Timeline({ job, isNamed }: { job: Job; isNamed: boolean }): JSX.Element {
+  const { job_id: id, name } = job.summary;
+  const [search, setSearch] = useState("");
+  const listed = useFetch<{ jobs: { summary: Summary }[] }>(isNamed ? "/api/jobs" : null, RUNS_PAUSE_MS);
+  const others = useRuns(listed.data?.jobs.map(({ summary }) => summary).filter((run) => run.name === name && run.job_id !== id) ?? []);
+  const runs = [job, ...others.runs];
+  const events = runs.flatMap(eventsOf).sort((a, b) => b.at_unix_ms - a.at_unix_ms);
+  const found = events.filter(({ kind, text, job_id }) => `${kind} ${kind.replaceAll("-", " ")} ${text} ${job_id}`.toLowerCase().includes(search.toLowerCase()));
+  const [shown, pager] = usePage(found);
+  const forgottenCount = runs.reduce((sum, { timeline }) => sum + (timeline?.forgotten_count ?? 0), 0);
+  const rows = (): string[][] => [["time", "run", "event", "text"], ...found.map((event) => [preciseTime(event.at_unix_ms), event.job_id, event.kind, event.text])];
+  const aside = (
+    <>
+      {forgottenCount > 0 && <span class="muted">{count(forgottenCount)} older ones are forgotten</span>}
+      <input type="search" aria-label="Search events" placeholder="Search" onInput={(event) => setSearch(event.currentTarget.value)} />
+      {others.isLoading || (isNamed && listed.isStale) ? <span class="muted" role="status">Reading other runs…</span> : <Download name={`${name}-events`} rows={rows} />}
+    </>
+  );
   return (
-    <Card title="Events, newest first" aside={forgotten_count > 0 && <span class="muted">{count(forgotten_count)} older ones are forgotten</span>}>
-      <ol class="timeline">
-        {[...events].reverse().map((event) => (
-          <li key={event.number}>
-            <time>{preciseTime(event.at_unix_ms)}</time>
-            <span><Badge health={tone(event.kind)}>{event.kind.replaceAll("-", " ")}</Badge></span>
-            <span>{event.text}{understated.includes(event) && ` (${UNDERSTATED})`}</span>
-          </li>
-        ))}
-      </ol>
-    </Card>
+    <>
+      {(listed.error || others.missingCount > 0) && <div class="notice warning">Other runs cannot be read, so their events may be missing.</div>}
+      <Card title="Events, newest first" aside={aside}>
+        {search && found.length === 0 && <Empty title="No event matches" />}
+        <ol class="timeline">
+          {shown.map((event) => (
+            <li key={`${event.job_id} ${event.number}`}>
+              <time>{preciseTime(event.at_unix_ms)}</time>
+              <span><Badge health={tone(event.kind)}>{event.kind.replaceAll("-", " ")}</Badge></span>
+              <span>{runs.length > 1 && <a href={`#/jobs/${event.job_id}`}><code class="whole">{event.job_id.slice(0, 8)}</code></a>} {event.text}</span>
+            </li>
+          ))}
+        </ol>
+        {pager}
+      </Card>
+    </>
   );
 }

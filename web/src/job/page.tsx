@@ -14,8 +14,9 @@ import type { Live } from "../socket";
 import { hasKind } from "./facts";
 import { Checkpoints, Timeline } from "./history";
 import { Logs, RowSample } from "./inspect";
+import { DeadLetters } from "./letters";
 import { Configuration, Overview } from "./overview";
-import { DeadLetters, LiveTable, Rules } from "./records";
+import { LiveTable, Rules } from "./records";
 import { State } from "./state";
 
 const OF_OPERATORS = ["rules", "live", "logs", "rows", "data-sets", "definition", "edit"];
@@ -68,17 +69,26 @@ function Orders({ job, isNamed }: { job: Job; isNamed: boolean }): JSX.Element {
   );
 }
 
-/** `home` is the address of the page, which has the job's name or its id. */
-function RunTab({ job, samples, now, home, tab: [tab, detail] }: { job: Job; samples: Sample[]; now: number; home: string; tab: string[] }): JSX.Element {
+interface RunProps {
+  job: Job;
+  isNamed: boolean;
+  samples: Sample[];
+  now: number;
+  /** The address of the page, which has the job's name or its id. */
+  home: string;
+  tab: string[];
+}
+
+function RunTab({ job, isNamed, samples, now, home, tab: [tab, detail] }: RunProps): JSX.Element {
   const live = job.live_sinks.find((one) => (detail ? one.operator === detail : (one.position.length > 0) === (tab === "map")));
   if (!tab) return <Overview job={job} samples={samples} now={now} home={home} />;
   if (tab === "checkpoints") return <Checkpoints job={job} home={home} />;
   if (tab === "state") return <State key={detail} job={job} id={Number(detail)} />;
-  if (tab === "timeline") return <Timeline job={job} />;
+  if (tab === "timeline") return <Timeline job={job} isNamed={isNamed} />;
   if (tab === "logs") return <Logs job={job} />;
   if (tab === "rows") return <RowSample job={job} home={home} place={detail} />;
   if (tab === "configuration") return <Configuration job={job} />;
-  if (tab === "dead-letters") return <DeadLetters job={job} />;
+  if (tab === "dead-letters") return <DeadLetters job={job} isNamed={isNamed} />;
   if (tab === "data-sets") return <DataSets job={job.summary.job_id} />;
   if (tab === "rules") return <Rules job={job} />;
   if (tab === "definition") return <JobText path={`/api/jobs/${job.summary.job_id}/document`} title="As submitted" name={job.summary.name} />;
@@ -155,7 +165,7 @@ export function JobPage({ idOrName, live, tab }: { idOrName: string; live: Live;
     if (!isOperator && OF_OPERATORS.includes(tab[0])) return <NeedsRole role="operator" />;
     const own = named ? namedTab(named, tab) : ran && tab[0] === "definition" && revisionText(name, ran.number);
     if (own) return own;
-    if (job) return <RunTab key={id} job={job} samples={live.samples} now={now} home={home} tab={tab} />;
+    if (job) return <RunTab key={id} job={job} isNamed={!isId} samples={live.samples} now={now} home={home} tab={tab} />;
     return !id ? <Empty title="The job has not run yet" /> : live.refusal ? <Empty title="Its run is not known">{sentence(live.refusal)}</Empty> : <Loading />;
   };
   const age = job && duration((job.summary.ended_at_unix_ms || now) - job.summary.submitted_at_unix_ms);

@@ -1,10 +1,9 @@
-// What a job has processed: the rows of its live sinks, its dead letters, and what its rules have decided.
+// What a job has processed: the rows of its live sinks, and what its rules have decided.
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
-import { may, type Job, type LiveRows, type LiveSink } from "../api";
-import { bytes, count, plural, sentence, time } from "../format";
-import { Badge, Card, Download, Empty, ErrorCode, Loading, Meter, Problem, Rows, Table, useCaller, useFetch, type Fetched } from "../parts";
-import { hasCounts } from "./facts";
+import type { Job, LiveRows, LiveSink } from "../api";
+import { count, plural } from "../format";
+import { Badge, Card, Download, Empty, Loading, Meter, Problem, Rows, Table, useFetch, type Fetched } from "../parts";
 
 /** The rows of a live sink, anew each second. `null` asks for none. */
 export function useLiveRows(job: Job, sink: LiveSink, filter: Record<string, string> | null): Fetched<LiveRows> {
@@ -39,55 +38,6 @@ export function LiveTable({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elem
           : <Rows label={sink.operator} columns={data.columns} rows={data.rows.map((row) => row.values)} />}
       </Card>
       <p class="muted">{AHEAD} {EMPTIED}</p>
-    </>
-  );
-}
-
-interface Letter { code: string; operator: string; reason: string; source: string | null; original: string | null; failed_at_unix_ms: number | null; is_replayed: boolean }
-
-function Letters({ job }: { job: Job }): JSX.Element {
-  const { data, error, reload } = useFetch<{ places: string[]; count: number; is_partial: boolean; letters: Letter[] }>(`/api/jobs/${job.summary.job_id}/dead-letters`);
-  const found = data && `${count(data.letters.length)} of ${data.is_partial ? "the first " : ""}${count(data.count)}`;
-  return (
-    <Card title="Newest dead letters" aside={<><span class="muted">{found}</span><button onClick={reload}>Read again</button></>}>
-      {error ? <Empty title="They cannot be read">{sentence(error)}</Empty> : !data ? <Loading /> : data.letters.length === 0 ? (
-        <Empty title="None were found">The gateway has looked in <code>{data.places.join(", ")}</code>. New letters take a few seconds, or a checkpoint.</Empty>
-      ) : (
-        <Table label="Dead letters" columns={["Time", "Operator", "Reason", "Record"]} rows={data.letters.map((letter) => [
-          <time>{time(letter.failed_at_unix_ms ?? 0)}</time>,
-          letter.operator,
-          <>{letter.reason} {letter.is_replayed && <Badge health="GOOD">Replayed</Badge>}</>,
-          <details><summary>{letter.source ?? letter.code}</summary><code>{letter.original}</code></details>,
-        ])} />
-      )}
-    </Card>
-  );
-}
-
-function Untaken({ job }: { job: Job }): JSX.Element {
-  const [enabled, size] = ["enabled", "max-bytes"].map((key) => job.config[`dead-letters.keep.${key}`]);
-  const fate = /^true$/i.test(enabled) ? `The checkpoint store keeps up to ${bytes(Number(size))} of them.` : "They are not kept.";
-  return <div class="notice warning">No sink takes {plural(job.dropped_records, "bad record")} of this job. {fate} Give it <code>dead_letters</code> to keep all.</div>;
-}
-
-export function DeadLetters({ job }: { job: Job }): JSX.Element {
-  const isOperator = may(useCaller(), "OPERATOR");
-  const operators = job.vertices.flatMap((vertex) => vertex.metrics.operators);
-  const reasons = operators.flatMap(({ operator, bad_reasons }) => bad_reasons.map((reason) => ({ operator, ...reason })));
-  return (
-    <>
-      {job.dropped_records > 0 && <Untaken job={job} />}
-      <Card title="Reasons since the last restart" aside={hasCounts(job) && <span class="muted">{plural(job.bad_records, "bad record")} in all</span>}>
-        {reasons.length === 0 ? <Empty title={!hasCounts(job) ? "Unknown while the job's tasks do not run" : job.bad_records > 0 ? "None since then" : "No bad records"} /> : (
-          <Table label="Reasons" columns={["Operator", "Code", "Records#", "First example"]} rows={reasons.sort((a, b) => b.count - a.count).map((reason) => [
-            reason.operator,
-            <ErrorCode code={reason.code} />,
-            count(reason.count),
-            reason.first_message || <span class="muted">Only operators see records</span>,
-          ])} />
-        )}
-      </Card>
-      {isOperator && (job.bad_records > 0 || job.restart_count > 0) && <Letters job={job} />}
     </>
   );
 }

@@ -50,17 +50,10 @@ async fn namesakes_of(client: &mut Client, job_id: &str) -> anyhow::Result<Vec<v
 }
 
 impl KeptLetters {
-    /// Fetches those of a job that the cluster lists.
+    /// Fetches those of a job that the cluster lists, together with those of its other runs. With
+    /// `only_passed`, it leaves out the letters of records that the job reads again.
     ///
     /// **Errors**: an unknown job, a caller who is no operator, a store that cannot be read.
-    pub async fn fetch(client: &mut Client, job_id: &str) -> anyhow::Result<KeptLetters> {
-        KeptLetters::fetch_with_runs(client, job_id, &[], false).await
-    }
-
-    /// The same, together with those of the job's other runs. With `only_passed`, it leaves out the letters
-    /// of records that the job reads again.
-    ///
-    /// **Errors**: as for [`KeptLetters::fetch`].
     pub async fn fetch_with_runs(
         client: &mut Client,
         job_id: &str,

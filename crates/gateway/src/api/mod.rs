@@ -6,6 +6,7 @@ mod editor;
 mod fences;
 mod inspect;
 mod jobs;
+mod letters;
 mod live;
 mod named;
 mod records;
@@ -41,8 +42,8 @@ pub(crate) fn routes() -> Vec<Route> {
         R::new("POST /api/jobs/{jobid}/savepoint", operator("savepoint"), "Saves it.", jobs::savepoint),
         R::new("POST /api/jobs/{jobid}/rescale", operator("rescale"), "Rescales it.", jobs::rescale),
         R::new("GET /api/jobs/{jobid}/live/{sink}", reader("read rows"), "Rows of a live sink.", live::rows),
-        R::new("GET /api/jobs/{jobid}/dead-letters", reader("read dead letters"), "Its newest dead letters.",
-            records::dead_letters),
+        R::new("GET /api/jobs/{jobid}/dead-letters", reader("read dead letters"), "A page of its letters.",
+            letters::list),
         R::new("GET /api/jobs/{jobid}/rules", reader("read rules"), "All versions of its rules.",
             records::rules),
         R::new("GET /api/jobs/{jobid}/fences", reader("read fences"), "Its geofences.", fences::fences),

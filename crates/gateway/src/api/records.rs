@@ -1,12 +1,10 @@
-//! The dead letters of a job, and the rules of a running one. As `weir dlq` and `weir rules` do, the gateway
-//! reads the job's files or topics with the rights of its own process.
+//! The rules of a running job, and the limits on reading a job's files. As `weir rules` does, the gateway
+//! reads the files or topics with the rights of its own process.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use weir_client::dead_letters::{self, Chosen, Filter, KeptLetters, Letter};
 use weir_client::rules::RulesJob;
 use weir_connector_api::job_files;
 use weir_core::metric;
@@ -20,8 +18,7 @@ use crate::route::{Call, Json, Nothing};
 /// Requests that read files or topics at a time.
 pub(crate) const SCANS_MAX: usize = 2;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
-const LETTERS_MAX: usize = 200;
-const TEXT_CHARS_MAX: usize = 4000;
+const WARNINGS_MAX: usize = 200;
 
 /// The job as it was submitted, if this process may read its files.
 pub(super) async fn submitted(call: &Call) -> Result<SubmittedJob> {
@@ -31,7 +28,7 @@ pub(super) async fn submitted(call: &Call) -> Result<SubmittedJob> {
     check_files(call, &job).map(|()| job)
 }
 
-fn check_files(call: &Call, job: &SubmittedJob) -> Result<()> {
+pub(super) fn check_files(call: &Call, job: &SubmittedJob) -> Result<()> {
     let connectors = call.gateway().config.catalog.descriptions();
     for operator in &job.operators {
         job_files::check(&connectors, &operator.kind, &operator.settings)
@@ -49,77 +46,6 @@ pub(super) async fn scan<T>(
     let turn = gateway.within(SCAN_TIMEOUT, gateway.scans.acquire()).await;
     let _turn = turn.ok_or_else(|| ApiError::too_many("others read files or topics now: try again"))?;
     gateway.within(SCAN_TIMEOUT, reading).await.transpose().map_err(ApiError::conflict)
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(super) struct DeadLetters {
-    /// The files, directories or topics that were read.
-    places: Vec<String>,
-    /// How many letters were found. Those of other jobs in the same places are left out.
-    count: u64,
-    /// Whether reading ended after ten seconds, before the last letter.
-    is_partial: bool,
-    /// The last 200 that were read, newest first.
-    letters: VecDeque<DeadLetter>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct DeadLetter {
-    id: String,
-    code: String,
-    operator: String,
-    reason: String,
-    /// The file or partition, and the line or offset.
-    source: Option<String>,
-    /// The record, up to 4,000 characters.
-    original: Option<String>,
-    failed_at_unix_ms: Option<i64>,
-    is_replayed: bool,
-}
-
-impl DeadLetter {
-    fn of(letter: &Letter, chosen: Chosen) -> DeadLetter {
-        let cut = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect();
-        let position = letter.position.map(|position| format!(":{position}")).unwrap_or_default();
-        DeadLetter {
-            id: letter.id().to_string(),
-            code: letter.code.clone(),
-            operator: letter.operator.clone(),
-            reason: cut(letter.reason()),
-            source: letter.source.as_ref().map(|source| format!("{source}{position}")),
-            original: letter.original.as_deref().map(cut),
-            failed_at_unix_ms: letter.failed_at_us.map(|us| us / 1000),
-            is_replayed: chosen == Chosen::Replayed,
-        }
-    }
-}
-
-pub(super) async fn dead_letters(call: Call, _: Nothing) -> Result<Json<DeadLetters>> {
-    let (name, mut client) = (call.job().await?.summary.unwrap_or_default().name, call.cluster.jobs()?);
-    let kept = scan(&call, KeptLetters::fetch(&mut client, call.job_id())).await?;
-    let mut kept = kept.ok_or_else(|| {
-        ApiError::unavailable("the checkpoint store was not read within ten seconds: use `weir dlq`")
-    })?;
-    kept.places.job.iter().try_for_each(|job| check_files(&call, job))?;
-    let sinks = match kept.sinks() {
-        // `places` shows that they were not read.
-        Err(_) if kept.count > 0 => Vec::new(),
-        sinks => sinks.map_err(ApiError::conflict)?,
-    };
-    let mut places = Vec::from_iter(sinks.iter().map(|place| place.name.clone()));
-    places.extend((kept.count > 0 || sinks.is_empty()).then(|| kept.directory.clone()));
-    kept.places.letters.extend(sinks);
-    let (filter, mut letters, mut count) = (Filter::default(), VecDeque::new(), 0);
-    let reading = dead_letters::scan(&kept.places, &filter, |letter, chosen| {
-        if chosen != Chosen::No && letter.job.as_ref().is_none_or(|of| *of == name) {
-            count += 1;
-            letters.push_front(DeadLetter::of(letter, chosen));
-            letters.truncate(LETTERS_MAX);
-        }
-    });
-    let is_partial = scan(&call, reading).await?.is_none();
-    letters.make_contiguous().sort_by_key(|letter| std::cmp::Reverse(letter.failed_at_unix_ms));
-    Ok(Json(DeadLetters { places, count, is_partial, letters }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -173,6 +99,6 @@ pub(super) async fn rules(call: Call, _: Nothing) -> Result<Json<Rules>> {
             failed_records: sum(metric::RULE_FAILED_RECORDS, rule),
         }));
     }
-    warnings.truncate(LETTERS_MAX);
+    warnings.truncate(WARNINGS_MAX);
     Ok(Json(Rules { versions, warnings }))
 }
