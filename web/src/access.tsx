@@ -43,7 +43,7 @@ export function Login({ done }: { done(caller: Caller): void }): JSX.Element {
 
 function NewToken({ made }: { made(): void }): JSX.Element {
   const create = async (form: FormData): Promise<JSX.Element> => {
-    const wanted = { name: form.get("name"), role: form.get("role"), jobs: form.get("jobs"), lifetime_ms: Number(form.get("days")) * DAY_MS };
+    const wanted = { name: form.get("name"), role: form.get("role"), jobs: `${form.get("jobs")}`.trim(), lifetime_ms: Number(form.get("days")) * DAY_MS };
     const { secret } = await request<{ secret: string }>("POST", "/api/tokens", wanted);
     made();
     return <>Copy the token now. The cluster keeps only a hash of it. <code class="secret">{secret}</code></>;

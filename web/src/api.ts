@@ -25,6 +25,7 @@ export interface Vitals {
   cpu_s_per_million_records: number | null;
   untimely_keys: UntimelyKey[];
 }
+export interface Run { summary: Summary; vitals: Vitals; restart_count: number }
 export interface UntimelyKey { operator: string; key: string; is_early: boolean; record_count: number }
 export interface Scaling { parallelism: number; advised_parallelism: number; reason: string; is_enabled: boolean; hot_key: string; warnings: string[] }
 export interface Rates { busy: number; back_pressured: number; records_in_per_s: number[]; records_out_per_s: number[] }
@@ -74,7 +75,7 @@ export interface Checkpoint {
   path: string;
   failure: string;
 }
-export interface JobEvent { number: number; at_unix_ms: number; kind: string; text: string }
+export interface JobEvent { number: number; at_unix_ms: number; kind: string; text: string; worker: string }
 export interface LiveSink { operator: string; key: string[]; position: string[] }
 export interface Job extends Plan {
   summary: Summary;
@@ -120,7 +121,7 @@ export interface Worker {
 }
 export interface Update {
   now_unix_ms: number;
-  jobs: { summary: Summary; vitals: Vitals }[];
+  jobs: Run[];
   workers: { version: string; workers: Worker[]; absent_workers: Worker[]; slots_total: number; slots_available: number; workers_wanted: number; feature_level: string; feature_level_reason: string };
   coordinators: {
     term: number;

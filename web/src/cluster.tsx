@@ -1,8 +1,12 @@
 // Workers and coordinators.
 import type { JSX } from "preact";
-import { may, request, type Update, type Worker } from "./api";
-import { bytes, count } from "./format";
+import { may, request, type Run, type Update, type Worker } from "./api";
+import { bytes, count, time } from "./format";
+import { useRuns } from "./job/runs";
 import { Badge, Card, Confirm, Empty, Field, Figures, Meter, Table, useCaller, useTitle } from "./parts";
+
+/** Of so many jobs that have restarted, the timelines are searched for lost workers. */
+const JOBS_MAX = 20;
 
 function Orders({ worker }: { worker: Worker }): JSX.Element {
   const order = (verb: string, body: object): Promise<void> => request("POST", `/api/workers/${worker.worker}/${verb}`, body).then(() => {});
@@ -23,7 +27,24 @@ function Orders({ worker }: { worker: Worker }): JSX.Element {
   );
 }
 
-export function ClusterPage({ update: { workers, coordinators } }: { update: Update }): JSX.Element {
+/** The cluster forgets a worker that is gone, but the jobs that ran on it do not. */
+function LostWorkers({ jobs }: { jobs: Run[] }): JSX.Element {
+  const restarted = jobs.filter((job) => job.restart_count > 0);
+  const { runs } = useRuns(restarted.slice(0, JOBS_MAX).map(({ summary }) => summary));
+  const losses = runs.flatMap(({ summary, timeline }) => timeline?.events.filter(({ kind }) => kind === "worker-lost").map((event) => ({ ...event, summary })) ?? []);
+  return losses.length === 0 ? <></> : (
+    <Card title="Workers that jobs have lost" aside={restarted.length > JOBS_MAX && <span class="muted">Of the newest {JOBS_MAX} jobs that have restarted</span>}>
+      <Table label="Lost workers" columns={["Time", "Worker", "Job", "What happened"]} rows={losses.sort((a, b) => b.at_unix_ms - a.at_unix_ms).map((loss) => [
+        <time>{time(loss.at_unix_ms)}</time>,
+        <code class="whole">{loss.worker}</code>,
+        <a href={`#/jobs/${loss.summary.job_id}/timeline`}>{loss.summary.name}</a>,
+        loss.text,
+      ])} />
+    </Card>
+  );
+}
+
+export function ClusterPage({ update: { workers, coordinators, jobs } }: { update: Update }): JSX.Element {
   useTitle("Cluster");
   const isAdmin = may(useCaller(), "ADMIN");
   const all = [...workers.workers, ...workers.absent_workers];
@@ -52,6 +73,7 @@ export function ClusterPage({ update: { workers, coordinators } }: { update: Upd
           ? <Empty title="No worker is registered">Jobs wait until you start one with <code>weir worker</code>.</Empty>
           : <Table label="Workers" columns={["Worker", "State", "Address", "Slots in use", "Memory for state", "Jobs#", "#"]} rows={all.map(row)} />}
       </Card>
+      <LostWorkers jobs={jobs} />
       <Card title="Coordinators">
         <Table label="Coordinators" columns={["Number", "Role", "Address"]} rows={coordinators.coordinators.map((one) => [
           one.id % 1000,

@@ -3,7 +3,7 @@ import type { JSX } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 import { NAMED_JOBS, type NamedJob, type Summary } from "./api";
 import { count } from "./format";
-import { Badge, Card, Empty, Loading, Problem, Table, useCaller, useFetch, useTitle } from "./parts";
+import { Badge, Card, Confined, Empty, Loading, Problem, Table, useFetch, useTitle } from "./parts";
 
 interface Use { job: Summary; usage: "reads" | "looks-up" | "writes" | "dead-letters"; pattern: string }
 interface DataSet { namespace: string; name: string; is_pattern: boolean; jobs: Use[] }
@@ -35,7 +35,6 @@ function Jobs({ uses, named, own }: { uses: Use[]; named: NamedJob[]; own: strin
 export function DataSets({ job = "", search = "" }: { job?: string; search?: string }): JSX.Element {
   const { data, error } = useFetch<{ data_sets: DataSet[]; omitted_count: number }>(`/api/data-sets?${new URLSearchParams({ job, search })}`, PAUSE_MS);
   const named = useFetch<{ jobs: NamedJob[] }>(NAMED_JOBS, PAUSE_MS).data?.jobs ?? [];
-  const scope = useCaller().jobs;
   if (error) return <Problem>{error}</Problem>;
   if (!data) return <Loading />;
   const rows = data.data_sets.map(({ namespace, name, is_pattern, jobs }) => [
@@ -47,7 +46,7 @@ export function DataSets({ job = "", search = "" }: { job?: string; search?: str
   const none = search ? "No data set matches" : job ? "No data set of this job is known" : "No job reads or writes a data set";
   return (
     <>
-      {scope && scope !== "*" && <div class="notice">Your token shows only jobs named <code>{scope}</code>. Others may use these data sets too.</div>}
+      <Confined>Others may use these data sets too.</Confined>
       {data.omitted_count > 0 && <div class="notice warning">{count(data.omitted_count)} more are not shown. A search finds them.</div>}
       <Card title="Topics, tables and files">
         {rows.length ? <div class="data-sets"><Table label="Data sets" columns={["Name", "System", "Written by", "Read by"]} rows={rows} /></div> : <Empty title={none} />}

@@ -1,10 +1,10 @@
 // All jobs: are they healthy, how far behind are they, and why.
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
-import { may, NAMED_JOBS, type NamedJob, type Update } from "./api";
-import { count, duration, rate } from "./format";
-import { GRAVEST_FIRST, statusOf, statusOfRun, type Run, type Status } from "./named/status";
-import { Badge, Card, Empty, Figures, Loading, Said, Table, useCaller, useFetch, useTitle } from "./parts";
+import { may, NAMED_JOBS, type NamedJob, type Run, type Update } from "./api";
+import { count, duration, plural, rate } from "./format";
+import { GRAVEST_FIRST, inCluster, statusOf, statusOfRun, type Status } from "./named/status";
+import { Badge, Card, Confined, Empty, Figures, Loading, Said, Table, useCaller, useFetch, useTitle } from "./parts";
 
 /** A named job with its last run, or a run by itself. */
 interface Entry extends Status { name: string; isActive: boolean; named?: NamedJob; run?: Run }
@@ -25,7 +25,7 @@ function begin({ name, named, run, health, state, diagnosis }: Entry): JSX.Eleme
       <a class="name" href={`#/jobs/${named?.name ?? run?.summary.job_id}`}>{name}</a>{" "}
       {named ? <span class="muted whole">revision {named.revision || named.target_revision}</span> : <code class="muted whole">{run?.summary.job_id.slice(0, 8)}</code>}
     </>,
-    <Badge health={health}>{state}</Badge>,
+    <><Badge health={health}>{state}</Badge>{!!run?.restart_count && <div class="muted whole">{plural(run.restart_count, "restart")}</div>}</>,
     <span class="long"><Said text={diagnosis} />{named?.alarm && <>. <Said text={named.alarm} /></>}</span>,
   ];
 }
@@ -45,7 +45,7 @@ export function JobsPage({ update }: { update: Update }): JSX.Element {
   const [search, setSearch] = useState("");
   const { data, error } = useFetch<{ jobs: NamedJob[] }>(NAMED_JOBS, 1000);
   const { workers, now_unix_ms: now } = update;
-  const jobs = entries(update.jobs, data?.jobs ?? []);
+  const jobs = entries(update.jobs.map((run) => inCluster(run, update)), data?.jobs ?? []);
   const startOf = ({ run }: Entry): number => run?.summary.submitted_at_unix_ms ?? Infinity;
   const lastStarts = new Map(jobs.filter((job) => job.named).map((job) => [job.name, startOf(job)]));
   const found = jobs.filter(({ name, run }) => `${name} ${run?.summary.job_id ?? ""}`.toLowerCase().includes(search.toLowerCase()));
@@ -62,6 +62,7 @@ export function JobsPage({ update }: { update: Update }): JSX.Element {
         <h1>Jobs</h1>
         <input type="search" aria-label="Search jobs" placeholder="Search by name or id" onInput={(event) => setSearch(event.currentTarget.value)} />
       </div>
+      <Confined />
       {error && <div class="notice warning">Named jobs cannot be listed: {error}</div>}
       <Figures all={[
         ["Active jobs", count(running.length)],

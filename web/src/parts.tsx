@@ -183,6 +183,12 @@ export function Confirm({ label, title, confirm, isDangerous, isWide, isReady = 
   );
 }
 
+/** Tells the holder of a token with a pattern that a list lacks other jobs. */
+export function Confined({ children }: Children): JSX.Element {
+  const { jobs } = useCaller();
+  return jobs && jobs !== "*" ? <div class="notice">Your token shows only jobs named <code>{jobs}</code>. {children}</div> : <></>;
+}
+
 export function NeedsRole({ role }: { role: string }): JSX.Element {
   return <Empty title={`This takes the role ${role}`}>Ask an admin for a token with that role.</Empty>;
 }

@@ -20,8 +20,14 @@ it("finds the pauses that a new leader has measured from its own start", async (
   assert.deepEqual(understatedPauses(kinds.map((kind, number) => ({ kind, number }))).map(({ number }) => number), [3, 4]);
 });
 
+it("warns of a status that names trouble, unless the status negates it", async () => {
+  const { isUrgent } = await import("../src/map/urgency.ts");
+  const statuses = ["late", "RUNNING_LATE", "paymentFailed", "not late", "no_alarm", "notDelayed", "unblocked", "latest", "related"];
+  assert.deepEqual(statuses.filter(isUrgent), ["late", "RUNNING_LATE", "paymentFailed"]);
+});
+
 describe("mishaps", () => {
-  let cluster, chromium, page, see, press, type, check;
+  let cluster, chromium, page, see, press, type, order, check;
 
   const open = (path) => page.goto(`${cluster.ui}/#${path}`);
   const leave = () => open("/catalog").then(() => see("The cluster keeps no tables"));
@@ -54,7 +60,7 @@ describe("mishaps", () => {
 
   before(async () => {
     [cluster, chromium] = await Promise.all([Cluster.start(), browser()]);
-    ({ page, see, press, type, check } = await openTab(chromium));
+    ({ page, see, press, type, order, check } = await openTab(chromium));
   });
   // Each test needs free slots.
   afterEach(async () => {
@@ -264,12 +270,76 @@ operators:
     assert.deepEqual(await region("Dead letters").locator("details code").allTextContents(), ["later"]);
   });
 
+  it("shows restarts and the lost worker, and a job without any worker in red", async () => {
+    await cluster.run(SMALL_JOB, { name: "stranded" });
+    const worker = cluster.workers.pop();
+    worker.kill("SIGKILL");
+    await open("/jobs");
+    const row = region("Active jobs").getByRole("row", { name: /stranded/ });
+    await row.getByText("1 restart", { exact: true }).waitFor();
+    await row.locator(".badge.bad").waitFor();
+    await check("stranded");
+    await open("/cluster");
+    const lost = await region("Lost workers").getByRole("row", { name: /stranded/ }).locator("code").textContent();
+    assert.ok(lost && worker.line.includes(lost));
+    await check("lost-worker");
+    await cluster.addWorker();
+  });
+
+  it("runs a finished job again, and offers the option for a header", async () => {
+    const { job_id } = await apply("sql", insert("brief").replace("'rows-per-second' = '1'", "'number-of-rows' = '3'"));
+    await open("/jobs/brief");
+    await press("Run again");
+    await page.getByRole("dialog").getByLabel("Apply it, although").check();
+    await check("run-again");
+    await press("Run again", page.getByRole("dialog"));
+    await eventually("another run has finished", () => named("brief").then((job) => job.job_id !== job_id && job.phase === "FINISHED"));
+    await open("/sql");
+    await type("CREATE TABLE t (a INT) WITH ('connector' = 'filesystem', '");
+    await page.getByRole("list", { name: "Problems" }).getByRole("listitem").first().waitFor();
+    await page.keyboard.type("head");
+    await page.getByRole("option", { name: "weir.header" }).waitFor();
+  });
+
+  it("searches a map without scrolling, and keeps the selected truck in view on a phone and over a reload", async () => {
+    const id = await cluster.run(SMALL_JOB.replace("speedup: 20", "speedup: 5"));
+    await open(`/jobs/${id}/map`);
+    const search = await page.getByLabel("Search by key").boundingBox();
+    assert.ok(search.y + search.height < page.viewportSize().height);
+    await page.getByLabel("Search by key").fill("7");
+    const match = page.getByRole("group", { name: "First matches" }).getByRole("button").first();
+    const truck = await match.textContent();
+    await match.click();
+    await region("Selected row").getByText(truck, { exact: true }).waitFor();
+    await check("map-search");
+    await eventually("the address has the view", () => page.url().includes("at="));
+    const wide = page.viewportSize();
+    await page.setViewportSize({ width: 390, height: 800 });
+    await page.reload();
+    await region("Selected row").getByText(truck, { exact: true }).waitFor();
+    await page.locator(".ring:visible").waitFor();
+    const [map, details] = await Promise.all([page.locator(".map"), region("Selected row")].map((part) => part.boundingBox()));
+    assert.ok(details.y > map.y + map.height / 2, "the details leave the middle free");
+    await check("phone");
+    await page.setViewportSize(wide);
+  });
+
   // The last test, because it closes the cluster.
-  it("logs out while the gateway does not answer", async () => {
+  it("tells the holder of a confined token, and logs out while the gateway does not answer", async () => {
     cluster.token = cluster.weir("token", "create", "root", "--role", "admin");
     await open("/jobs");
     await page.getByLabel("Token", { exact: true }).fill(cluster.token);
     await press("Log in");
+    await open("/access");
+    await order("New token", "Make token", { Name: "team", "A pattern of names": " fraud-* " });
+    const confined = await page.locator(".secret").textContent();
+    await press("Close");
+    await Promise.all([page.waitForEvent("load"), press("Log out")]);
+    await page.getByLabel("Token", { exact: true }).fill(confined);
+    await press("Log in");
+    await open("/jobs");
+    assert.equal(await page.locator(".notice", { hasText: "Your token shows only jobs" }).locator("code").textContent(), "fraud-*");
+
     await page.route("**/api/logout", (route) => route.abort());
     await press("Log out");
     await see("You are logged out");

@@ -231,8 +231,12 @@ impl JobService for AdminService {
     ) -> Result<Response<v1::ListVitalsResponse>, Status> {
         let ids = self.context.table.summaries().into_iter().filter_map(|job| job.job_id.parse().ok());
         let jobs = ids.filter_map(|id| details(&self.context, id));
-        let jobs = jobs.map(|job| v1::JobVitals { summary: job.summary, vitals: job.vitals }).collect();
-        Ok(Response::new(v1::ListVitalsResponse { jobs }))
+        let jobs = jobs.map(|job| v1::JobVitals {
+            summary: job.summary,
+            vitals: job.vitals,
+            restart_count: job.restart_count,
+        });
+        Ok(Response::new(v1::ListVitalsResponse { jobs: jobs.collect() }))
     }
 
     async fn get_samples(

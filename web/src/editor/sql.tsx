@@ -16,7 +16,7 @@ import { Repeated, StillRunning, useStart } from "./start";
 
 const RUN = "/api/sql/run";
 
-interface Setting { sql: string | null }
+interface Setting { name: string | null; sql: string | null; help: string }
 interface Connector { name: string; sql: boolean; help: string; options: Setting[]; source?: { settings: Setting[] }; sink?: { settings: Setting[] } }
 interface Words { functions: string[]; connectors: Connector[] }
 
@@ -51,7 +51,9 @@ function complete(context: CompletionContext, words: Words | null, names: string
     const own = connectors.find(({ name }) => name === statement.match(/'connector'\s*=\s*'([\w-]+)'/)?.[1]);
     const settings = [...(own?.options ?? []), ...(own?.source?.settings ?? []), ...(own?.sink?.settings ?? [])];
     const isKey = /\bWITH\b/i.test(statement) && /[(,]\s*'[\w.-]*$/.test(statement);
-    options = isKey ? [...new Set(["connector", ...settings.flatMap(({ sql }) => sql ?? [])])].map((label) => ({ label, type: "property" })) : [];
+    // A setting for which Flink has no option is written with a prefix.
+    const helps = new Map([["connector", ""], ...settings.map(({ name, sql, help }): [string, string] => [sql ?? `weir.${name}`, help])]);
+    options = isKey ? [...helps].map(([label, info]) => ({ label, info, type: "property" })) : [];
   }
   return { from: word.from, options };
 }

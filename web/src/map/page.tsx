@@ -10,11 +10,12 @@ import type { Legend } from "../socket";
 import { outlinesOf } from "./fences";
 import type { Shape, Style } from "./points";
 import { Surface } from "./surface";
+import { isUrgent } from "./urgency";
 import { toLatitude, toLongitude, toX, toY } from "./view";
 
 const SHAPES: Shape[] = ["disc", "square", "diamond"];
 const TONES = ["accent", "second", "third", "muted", "fourth"];
-const URGENT = /late|delay|alert|alarm|fail|error|fraud|block/i;
+const MATCHES_SHOWN = 6;
 /** While the first points come in, the view follows them. */
 const SETTLING_MS = 3000;
 /** For each request the gateway reads the files or topic of the fences. */
@@ -24,7 +25,7 @@ const FENCES_PAUSE_MS = 15_000;
 function looks(statuses: string[]): { tone: string; shape: Shape; isUrgent: boolean }[] {
   const plain: string[] = [];
   // Every legend has the empty status, mostly unused, so that one chooses last.
-  statuses.filter((name) => name && !URGENT.test(name)).sort().concat("").forEach((name, index) => {
+  statuses.filter((name) => name && !isUrgent(name)).sort().concat("").forEach((name, index) => {
     // All tones are used before one repeats.
     const first = index - (index % TONES.length);
     let at = [...name].reduce((hash, letter) => (hash * 31 + letter.codePointAt(0)!) % 727, 0);
@@ -35,6 +36,16 @@ function looks(statuses: string[]): { tone: string; shape: Shape; isUrgent: bool
     const at = plain.indexOf(name);
     return at < 0 ? { tone: "urgent", shape: "triangle", isUrgent: true } : { tone: TONES[at % TONES.length], shape: SHAPES[at % SHAPES.length], isUrgent: false };
   });
+}
+
+const inAddress = (): URLSearchParams => new URLSearchParams(location.hash.split("?")[1]);
+
+/** The address names the view and the selected row, so that they can be shared and outlive a reload. */
+function putInAddress(name: "at" | "row", value: string | null): void {
+  const all = inAddress();
+  if (value === null) all.delete(name);
+  else all.set(name, value);
+  history.replaceState(null, "", `${location.hash.split("?")[0]}?${all}`.replaceAll("%2C", ",").replace(/\?$/, ""));
 }
 
 /** A colour like `#0b6e8a` as the four bytes of a pixel. */
@@ -81,7 +92,8 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
   const [legend, setLegend] = useState<Legend>({ statuses: [], is_cut: false });
   const [hidden, setHidden] = useState<string[]>([]);
   const [[bounds, setBounds], [search, setSearch]] = [useState(""), useState("")];
-  const [selected, setSelected] = useState<string | null>(null);
+  const [selected, setSelected] = useState(() => (seesRows ? inAddress().get("row") : null));
+  useLayoutEffect(() => putInAddress("row", selected), [selected]);
   const sought = useRef<string[] | null>(null);
 
   // A plain effect is cleaned up after the next page is drawn, and its timer could still change that page's address.
@@ -93,9 +105,8 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
       resting = setTimeout(() => {
         const { x, y, scale } = map.view;
         setBounds(map.view.bounds().map((degrees) => degrees.toFixed(5)).join());
-        // The address names the view, so that it can be shared.
         const at = `${toLatitude(y).toFixed(5)},${toLongitude(x).toFixed(5)},${Math.round(scale)}`;
-        if (map.isPlaced) history.replaceState(null, "", `${location.hash.split("?")[0]}?at=${at}`);
+        if (map.isPlaced) putInAddress("at", at);
       }, 200);
     };
     const picked = (point: number | null): void => {
@@ -105,12 +116,13 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
       map.touch();
     };
     const map = new Surface(element.current!, { base, vehicles, ring }, { moved, picked });
-    const [latitude, longitude, scale] = (location.hash.split("?at=")[1] ?? "").split(",").map(Number);
+    const [latitude, longitude, scale] = (inAddress().get("at") ?? "").split(",").map(Number);
     if ([latitude, longitude, scale].every(Number.isFinite)) map.move((view) => Object.assign(view, { x: toX(longitude), y: toY(latitude) }).zoom(scale / view.scale));
     const unwatch = connection.watchMap(sink.operator, {
       reset() {
         map.points.clear();
-        picked(null);
+        map.selected = null;
+        map.touch();
       },
       legend: setLegend,
       frame(frame) {
@@ -163,14 +175,16 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
     connection.select({ row: row.id });
     element.current?.scrollIntoView({ block: "nearest" });
   };
+  const pick = (columns: string[], row: LiveRow): void => {
+    sought.current = null;
+    setSearch("");
+    go(columns, row);
+  };
   // An alert names a key. Its row comes with the next answer to the search.
   useEffect(() => {
     const { data } = inView;
     const row = data?.rows.find((row) => keyOf(data.columns, row) === sought.current?.join(" "));
-    if (!data || !row) return;
-    sought.current = null;
-    setSearch("");
-    go(data.columns, row);
+    if (data && row) pick(data.columns, row);
   }, [inView.data]);
   const find = (key: string[]): void => setSearch(` ${(sought.current = key).join(" ")} `);
   const close = (): void => {
@@ -209,6 +223,15 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
             {!surface?.points.length && <span role="status">Waiting for positions…</span>}
           </div>
           <div class="zoom">
+            {search && rows && !inView.isStale && (
+              <div class="matches" role="group" aria-label="First matches">
+                {rows.rows.slice(0, MATCHES_SHOWN).map((row) => <button class="link" onClick={() => pick(rows.columns, row)}>{keyOf(rows.columns, row)}</button>)}
+                <span class="muted">{rows.match_count > MATCHES_SHOWN ? `${MATCHES_SHOWN} of ` : ""}{count(rows.match_count)} found</span>
+              </div>
+            )}
+            {seesRows && (
+              <input type="search" aria-label="Search by key" placeholder={`Search ${sink.key.join(", ")}`} value={search} onInput={(event) => setSearch(event.currentTarget.value)} />
+            )}
             <button aria-label="Zoom in" onClick={() => surface?.move((view) => view.zoom(2))}>+</button>
             <button aria-label="Zoom out" onClick={() => surface?.move((view) => view.zoom(0.5))}>−</button>
             <button onClick={() => surface?.move(() => surface.showAll())}>Show all</button>
@@ -219,10 +242,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
       </div>
       <p class="muted">{AHEAD} The map has only the keys that have had a row since the tasks last started. Borders: Natural Earth. Towns: GeoNames, CC BY 4.0.</p>
       {seesRows && (
-        <Card title={search ? "Found" : "In view"} aside={<>
-          {rows && <span class="muted">{told(rows)}</span>}
-          <input type="search" aria-label="Search by key" placeholder={`Search ${sink.key.join(", ")}`} value={search} onInput={(event) => setSearch(event.currentTarget.value)} />
-        </>}>
+        <Card title={search ? "Found" : "In view"} aside={rows && <span class="muted">{told(rows)}</span>}>
           {inView.error && <Problem>{inView.error}</Problem>}
           {!rows ? <Loading /> : rows.rows.length === 0 ? <Empty title={search ? "No key matches" : "Nothing is in view"} /> : (
             <Rows label="Rows of the map" columns={rows.columns} rows={rows.rows.map((row) => row.values)}

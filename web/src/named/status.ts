@@ -1,8 +1,7 @@
 // How a named job is doing: its phase and alarm, together with the vitals of its run.
-import type { Health, NamedJob, Phase, Summary, Vitals } from "../api";
+import type { Health, NamedJob, Phase, Run, Summary, Update } from "../api";
 
 export interface Status { health: Health; state: string; diagnosis: string }
-export interface Run { summary: Summary; vitals: Vitals }
 
 export const GRAVEST_FIRST: Health[] = ["BAD", "WARNING", "GOOD", "ENDED"];
 
@@ -12,6 +11,12 @@ export const hasRun = ({ phase }: NamedJob): boolean => !["SUSPENDED", "FAILED",
 
 /** The name under which a plain job is started again. */
 export const nameFor = ({ name }: Summary): string => name.replace(/[^\w.-]+/g, "-").replace(/^[_.-]+/, "").slice(0, 128) || "job";
+
+/** A job that waits for a slot may get one by itself. One in a cluster without workers needs a person. */
+export function inCluster<R extends Run>(run: R, { workers }: Update): R {
+  if (workers.workers.length > 0 || run.summary.ended_at_unix_ms || run.vitals.health !== "WARNING") return run;
+  return { ...run, vitals: { ...run.vitals, health: "BAD", diagnosis: `no worker is registered; ${run.vitals.diagnosis}` } };
+}
 
 export function statusOfRun({ summary, vitals }: Run): Status {
   return { health: vitals.health, state: summary.state, diagnosis: vitals.diagnosis };
