@@ -31,6 +31,7 @@ pub use self::choice::{Chosen, Filter};
 pub use self::kept::KeptLetters;
 pub use self::letter::{Letter, LetterId};
 use self::marks::Marks;
+pub use self::marks::REPLAYED;
 pub use self::place::{LetterPlace, Places};
 use self::reader::LetterReader;
 pub use self::replay::{Counts, ReplayOptions, replay};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use weir_client::dead_letters::{self, Chosen, Filter, KeptLetters, Letter, LetterId};
+use weir_client::dead_letters::{self, Chosen, Filter, KeptLetters, Letter, LetterId, REPLAYED};
 
 use super::records::{check_files, scan};
 use crate::error::{ApiError, Result};
@@ -15,8 +15,6 @@ const LETTERS_DEFAULT: usize = 200;
 const LETTERS_MAX: usize = 10_000;
 /// Of the records and reasons of a page. A page has at least one letter.
 const PAGE_BYTES_MAX: usize = 8 << 20;
-/// The code of the mark that a replay leaves among the letters of a topic.
-const MARK_OF_REPLAY: &str = "replayed";
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -124,7 +122,7 @@ impl Page {
         *met += 1;
         let met = *met;
         // `Chosen::No` does not tell a repeated letter from one that another run has written first.
-        if letter.code == MARK_OF_REPLAY || (letter.has_place() && met > 1) {
+        if letter.code == REPLAYED || (letter.has_place() && met > 1) {
             return;
         }
         *self.codes.entry(letter.code.clone()).or_default() += 1;
@@ -237,6 +235,13 @@ mod tests {
         let large = "x".repeat(PAGE_BYTES_MAX / 2 + 1);
         let letters = [letter(3, "a", &large), letter(2, "a", &large), letter(1, "a", "x")];
         assert_eq!(pages(&letters, 10), [vec![3], vec![2, 1]]);
+    }
+
+    #[test]
+    fn repeated_letter_counts_once_and_a_mark_not_at_all() {
+        let placed =
+            |time| Letter { source: Some("in[0]".to_owned()), position: Some(7), ..letter(time, "a", "x") };
+        assert_eq!(pages(&[placed(1), placed(2), letter(3, REPLAYED, "x")], 10), [vec![1]]);
     }
 
     #[test]
