@@ -105,6 +105,22 @@ describe("mishaps", () => {
     await press("Back");
   });
 
+  it("starts no second job after a lost answer although the tab's storage is full", async () => {
+    await type(insert("full"));
+    await page.evaluate(() => {
+      window.Storage.prototype.setItem = () => {
+        throw new Error("the quota is spent");
+      };
+    });
+    await page.route("**/api/sql/run", (route) => route.fetch().then(() => route.abort()), { times: 1 });
+    await press("Run");
+    await see("A job may have started");
+    await press("Run");
+    await see("A job was started");
+    await page.reload();
+    assert.equal(await runCount("full"), 1);
+  });
+
   it("keeps a script that another one has replaced, and all entries of Submit", async () => {
     await type("SELECT 'typed'");
     for (const name of ["Trucks on a map", "Windows in event time"]) await page.getByLabel("Examples").selectOption(name);

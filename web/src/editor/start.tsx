@@ -28,6 +28,9 @@ export function useStart(path: string): Starting {
   const [repeated, setRepeated] = useState<string[]>([]);
   // A second key press can come before the page is drawn again.
   const isUnderWay = useRef(false);
+  // The tab's storage may have no room for the order.
+  const last = useRef<Order | undefined>(undefined);
+  const keep = (order?: Order): void => remember(`order to ${path}`, (last.current = order));
   const unanswered = (refusal: Refusal): Verdict =>
     refused(refusal.isUnanswered ? new Error(`${refusal.message}. A job may have started. Send the same text again: that starts no second job.`) : refusal);
   const start: Starting["start"] = async (body) => {
@@ -35,9 +38,9 @@ export function useStart(path: string): Starting {
     isUnderWay.current = true;
     setBusy(true);
     setRepeated([]);
-    const last = recall<Order>(`order to ${path}`);
-    const order = last?.body === JSON.stringify(body) ? last : { body: JSON.stringify(body), key: newKey() };
-    remember(`order to ${path}`, order);
+    const before = last.current ?? recall<Order>(`order to ${path}`);
+    const order = before?.body === JSON.stringify(body) ? before : { body: JSON.stringify(body), key: newKey() };
+    keep(order);
     const verdict = await request<Verdict>("POST", path, { ...body, key: order.key }).catch(unanswered);
     const known = startedBy(path);
     const ids = verdict.results.flatMap(({ job_id, result_uri }) => (job_id && !result_uri ? [job_id] : []));
@@ -47,7 +50,7 @@ export function useStart(path: string): Starting {
     setBusy(false);
     return { verdict, isNew: ids.some((id) => !known.includes(id)) };
   };
-  return { isBusy, repeated, start, renew: () => remember(`order to ${path}`, undefined) };
+  return { isBusy, repeated, start, renew: () => keep() };
 }
 
 export function Repeated({ starting: { repeated, renew }, run }: { starting: Starting; run(): void }): JSX.Element {
