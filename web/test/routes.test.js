@@ -94,6 +94,7 @@ describe("routes", () => {
     assert.deepEqual((await cluster.http("GET", "/jobs", { token: own })).json.jobs, []);
     assert.ok(!(await cluster.http("GET", "/api/workers", { token: own })).text.includes(job));
     assert.deepEqual([await status("GET", `/api/jobs/${job}/live/trucks`), await status("PATCH", `/jobs/${job}`)], [403, 403]);
+    assert.equal(await status("GET", `/api/jobs/${job}/dead-letters?all_runs=true`), 403);
     assert.deepEqual([await status("POST", "/api/jobs", { text: SMALL_JOB }), await status("POST", "/api/sql/run", { text: "SET 'pipeline.name' = 'other'; SELECT 1" })], [403, 403]);
     const started = await cluster.http("POST", "/api/jobs", { token: own, body: { text: SMALL_JOB, parameters: { name: "fraud-eu" } } });
     assert.equal(await status("PATCH", `/jobs/${started.json.results[0].job_id}`), 202);
@@ -213,6 +214,7 @@ describe("routes", () => {
       [400, "POST", `/api/jobs/${job}/rescale`, { body: { parallelism: 0 } }],
       [400, "POST", `/api/jobs/${job}/stop`, { body: { savepoint: false, drian: true } }],
       [400, "GET", `/api/jobs/${job}/live/trucks?limit=1001`, {}],
+      [400, "GET", `/api/jobs/${job}/dead-letters?limit=0`, {}],
       [400, "POST", "/v1/jobs", { body: "x", headers: { "Content-Type": "multipart/form-data; boundary=x" } }],
     ]) {
       const answer = await cluster.http(method, path, options);
