@@ -50,8 +50,6 @@ pub const NEW_FEATURES: &FeatureLevels = &[
     (Feature::ConfigKey(FROM_NOW_ON), FeatureLevel::V0_3),
     (Feature::Call("sql_exact_decimal"), FeatureLevel::V0_4),
     (Feature::Setting { kind: "python", name: "argument_types" }, FeatureLevel::V0_4),
-    (Feature::Setting { kind: "file_source", name: "refuses_other_columns" }, FeatureLevel::V0_4),
-    (Feature::Setting { kind: "file_source", name: "skips_header" }, FeatureLevel::V0_4),
     (Feature::Choice { kind: "python", name: "factory", value: PYFLINK_FACTORY }, FeatureLevel::V0_4),
     (Feature::Choice { kind: "mysql_cdc_source", name: "start", value: "timestamp" }, FeatureLevel::V0_4),
 ];

@@ -69,6 +69,12 @@ const SCANNING: &[Setting] = &[
         "The size of the splits of a large file: by default 64 MiB, or less so that every subtask gets work.",
     ),
     NEEDED_PARTITIONS,
+    setting("refuses_other_columns", Boolean, "CSV: a header may have only the declared columns.")
+        .since(FeatureLevel::V0_4)
+        .internal(),
+    setting("skips_header", Boolean, "CSV: the header is only skipped, and columns go by position.")
+        .since(FeatureLevel::V0_4)
+        .internal(),
 ];
 
 const WATCH: &[Setting] =

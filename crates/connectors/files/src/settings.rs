@@ -433,8 +433,8 @@ fn read_format(
             if syntax.has_comments && has_header != Some(false) {
                 settings.problem("comments", "needs 'header: false': a header cannot follow comments");
             }
-            let refuses_other_columns = settings.internal("refuses_other_columns").is_some();
-            let skips_header = settings.internal("skips_header").is_some();
+            let [refuses_other_columns, skips_header] = ["refuses_other_columns", "skips_header"]
+                .map(|name| settings.internal(name) == Some(&Value::Bool(true)));
             let has_header = has_header.unwrap_or(true);
             Some(Format::Csv { has_header, refuses_other_columns, skips_header, options })
         }
