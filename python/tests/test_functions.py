@@ -262,6 +262,25 @@ class Evaluation(unittest.TestCase):
             (column,) = Evaluator(f, zone, given).evaluate(batch).columns
             self.assertEqual(column.to_pylist(), [f"{local} 1970-01-01 00:00:00 {local}", "None None None"])
 
+    def test_instants_arrive_in_the_zone_within_types_that_python_lacks(self):
+        at = pa.array([0], pa.timestamp("us", "UTC"))
+        row = pa.StructArray.from_arrays([at, pa.array([1])], ["at", "n"])
+
+        def counts(items):
+            return pa.ListArray.from_arrays([0, 1], pa.StructArray.from_arrays([items, [2]], ["key", "value"]))
+
+        for name, column, find in [
+            ("MULTISET<TIMESTAMP_LTZ(3)>", counts(at), lambda items: min(items.keys())),
+            ("MULTISET<ROW<at TIMESTAMP_LTZ(3), n BIGINT>>", counts(row), lambda entries: entries[0].key.at),
+            ("STRUCTURED<'a.B''>`', at TIMESTAMP_LTZ(3), n BIGINT>", row, lambda row: row.at),
+            ("ROW<at TIMESTAMP_LTZ(3), n INTERVAL DAY TO SECOND>", row, lambda row: row.at),
+            ("ROW<at TIMESTAMP_LTZ(3), नाम VARIANT>", row, lambda row: row.at),
+        ]:
+            with self.subTest(name):
+                f = udf(lambda value: str(find(value)), result_type="STRING")  # noqa: B023
+                results = Evaluator(f, "Asia/Shanghai", [name]).evaluate(pa.record_batch([column], names=["a"]))
+                self.assertEqual(results.columns[0].to_pylist(), ["1970-01-01 08:00:00+08:00"])
+
     def test_local_time_becomes_an_instant_of_its_zone(self):
         def minutes(zone, *times):
             f = udf(lambda n: [times[n]], "INT", "ARRAY<TIMESTAMP_LTZ>")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import itertools
 import reprlib
@@ -17,7 +16,7 @@ import pyarrow as pa
 from weir._bundle import Refused, explain
 from weir._columns import NUMBERS, arrow_type, copier, sql_type, to_arguments, to_column, to_values, zone_named
 from weir._row import AnyRow, Row
-from weir._sql_types import ANY, SqlType, parse
+from weir._sql_types import ANY, SqlType, parse_argument
 from weir.functions import Function
 
 # Why rows have failed, by their index.
@@ -45,12 +44,9 @@ class Evaluator:
         self.signature = function.signature
         self.result = self.signature.result.in_zone(zone)
         self.copy = copier(self.result)
-        self._zoned: dict[int, SqlType] = {}
-        for index, name in enumerate(types):
-            # A row with an interval or a variant has no type in Python, and is read by its columns.
-            with contextlib.suppress(TypeError):
-                if "TIMESTAMP_LTZ" in name:
-                    self._zoned[index] = parse(name).in_zone(zone)
+        self._zoned = {
+            index: parse_argument(name).in_zone(zone) for index, name in enumerate(types) if "TIMESTAMP_LTZ" in name
+        }
         # Lazy imports would otherwise count against the timeout of the first row.
         importlib.import_module("pandas" if function.func_type == "pandas" else "pyarrow.compute")
         pa.array([0]).filter([True])

@@ -61,6 +61,8 @@ _SYNONYMS = {
     "NUMERIC": "DECIMAL",
     "DEC": "DECIMAL",
 }
+# Unlike `\w`, SQL counts the vowel signs of Indic scripts among the letters.
+_WORD = re.compile(r"(?:`[^`]*`)+|(?:'[^']*')+|(?:\w|[^\s\x00-\x7f])+|\S")
 _PRECISIONS = {"TIME": 0, "TIMESTAMP": 6, "TIMESTAMP_LTZ": 6}
 _CLASSES: dict[Any, SqlType] = {
     bool: SqlType("BOOLEAN"),
@@ -91,10 +93,15 @@ def parse(text: str) -> SqlType:
     return found
 
 
+def parse_argument(text: str) -> SqlType:
+    """Reads the planner's name of a type. What Python lacks is read as its column is."""
+    return _ArgumentParser(text).read(0)
+
+
 class _Parser:
     def __init__(self, text: str) -> None:
         self.text = text
-        self.words: list[str] = re.findall(r"(?:`[^`]*`)+|\w+|\S", text)[::-1]
+        self.words: list[str] = _WORD.findall(text)[::-1]
 
     def wrong(self, reason: str) -> TypeError:
         return TypeError(f"cannot read the SQL type '{self.text}': {reason}")
@@ -130,6 +137,7 @@ class _Parser:
         kind = self.next().upper()
         kind = _SYNONYMS.get(kind, kind)
         if kind in ("ARRAY", "MAP", "ROW"):
+            self.expect("<")
             return self.nested(kind, depth)
         numbers = self.numbers()
         if kind in ("STRING", "BYTES") or (kind in _PLAIN and not numbers):
@@ -147,7 +155,6 @@ class _Parser:
         raise self.wrong(f"known are {', '.join(known)} and ROW<name t, ...>")
 
     def nested(self, kind: str, depth: int) -> SqlType:
-        self.expect("<")
         names: list[str] = []
         parts: list[SqlType] = []
         while not parts or self.eat(","):
@@ -158,6 +165,27 @@ class _Parser:
         if len(parts) != {"ARRAY": 1, "MAP": 2, "ROW": len(set(names))}[kind]:
             raise self.wrong("expected ARRAY<t>, MAP<k, v>, or ROW<name t, ...> with different names")
         return SqlType(kind, parts=tuple(parts), names=tuple(names))
+
+
+class _ArgumentParser(_Parser):
+    def read(self, depth: int) -> SqlType:
+        # The planner has accepted the depth, so it is not counted.
+        if self.eat("MULTISET"):
+            self.expect("<")
+            parts = (self.nested("ARRAY", 0).parts[0], ANY)
+            # A list cannot be the key of a dict.
+            entries = SqlType("ARRAY", parts=(SqlType("ROW", parts=parts, names=("key", "value")),))
+            return entries if parts[0].parts else SqlType("MAP", parts=parts)
+        if self.eat("STRUCTURED"):
+            self.expect("<")
+            self.next()
+            self.expect(",")
+            return self.nested("ROW", 0)
+        if any(map(self.eat, ("INTERVAL", "VARIANT", "BITMAP", "NULL"))):
+            while self.words and self.words[-1] not in (",", ">"):
+                self.next()
+            return ANY
+        return super().read(0)
 
 
 def of_annotation(annotation: Any, depth: int = 0) -> SqlType | None:
