@@ -33,6 +33,11 @@ class Expressions(unittest.TestCase):
         types = self.table.select(*sums).get_schema().get_field_data_types()
         self.assertEqual(types, ["STRING", "STRING", "INT", "STRING", "INT", "STRING", "STRING"])
 
+    def test_plus_knows_the_type_of_a_key_by_its_alias(self):
+        groups = self.table.group_by(col("s").alias("k"), (col("n") % 2).alias("odd"))
+        sums = groups.select(col("k") + col("n").sum, col("odd") + col("n").sum, col("odd") + col("k").upper_case)
+        self.assertEqual(sums.get_schema().get_field_data_types(), ["STRING", "INT", "STRING"])
+
     def test_plus_is_resolved_in_the_arguments_and_the_result_of_a_function(self):
         shout = udf(str.upper, result_type="STRING")
         sql = self.table._sql_of(shout(col("s") + col("n")) + col("n"))

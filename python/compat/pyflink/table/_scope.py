@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from weir._sql_types import parse
@@ -18,12 +18,15 @@ if TYPE_CHECKING:
 class Scope:
     """The columns that an expression can name, with their types. It has none while the expression is being built."""
 
-    def __init__(self, *tables: Table) -> None:
+    def __init__(self, *tables: Table, aliases: Mapping[str, str] | None = None) -> None:
+        """`aliases` are the quoted names that `group_by` has given, with their SQL."""
+        self._aliases = aliases or {}
         self.reader = tables[0] if tables else None
         self.columns: dict[str, str] = {name: kind for table in tables for name, kind in table._schema._types.items()}
 
     def _type_of(self, sql: str) -> str | None:
         """None leaves it to the planner of the whole query to say what is wrong."""
+        sql = replaced(sql, self._aliases)
         if sql.startswith(("'", "CONCAT(")) and re.fullmatch(r"(?s)(?:'[^']*')+|CONCAT\(.*\)", sql):
             return "STRING"
         if sql.isdecimal():

@@ -74,10 +74,16 @@ class Table:
         # The query may end in a comment.
         return f"({self._query_in((reader or self)._environment)}\n)"
 
-    def _sql_of(self, value: Any, *others: Table, lateral: UserDefinedFunctionWrapper | None = None) -> str:
+    def _sql_of(
+        self,
+        value: Any,
+        *others: Table,
+        lateral: UserDefinedFunctionWrapper | None = None,
+        aliases: Mapping[str, str] | None = None,
+    ) -> str:
         """It may also name the columns of `others`. Any table function but `lateral` gives one value."""
         expression = self._declared(value)
-        sql = expression._sql_in(Scope(self, *others))
+        sql = expression._sql_in(Scope(self, *others, aliases=aliases))
         for called in expression._functions:
             if called._declared.is_table and called is not lateral:
                 scalar = called._as_scalar()
@@ -85,9 +91,9 @@ class Table:
                 sql = replaced(sql, {f"{called._name}(": f"{scalar._name}("})
         return sql
 
-    def _expanded(self, fields: Iterable[Any]) -> list[Expression]:
+    def _expanded(self, fields: Iterable[Any], aliases: Mapping[str, str] | None = None) -> list[Expression]:
         """One for each column, also where a field stands for several."""
-        scope = Scope(self)
+        scope = Scope(self, aliases=aliases)
         return [column for field in fields for column in self._declared(field)._columns_in(scope)]
 
     def _declared(self, value: Any) -> Expression:
@@ -98,10 +104,12 @@ class Table:
             self._environment._session.declare_for_expressions(called)
         return expression
 
-    def _items(self, fields: Iterable[Any], replacements: Mapping[str, str] | None = None) -> str:
+    def _items(
+        self, fields: Iterable[Any], replacements: dict[str, str] | None = None, aliases: dict[str, str] | None = None
+    ) -> str:
         items = []
-        for index, field in enumerate(self._expanded(fields)):
-            sql = replaced(self._sql_of(field), replacements or {})
+        for index, field in enumerate(self._expanded(fields, aliases)):
+            sql = replaced(self._sql_of(field, aliases=aliases), (aliases or {}) | (replacements or {}))
             name = next(iter(as_expression(field)._names), f"_c{index}")
             items.append(sql if sql == "*" else f"{sql} AS {quoted(name)}")
         return ", ".join(items)
@@ -358,11 +366,11 @@ class GroupedTable:
     def _items(self, fields: Sequence[Any], replacements: dict[str, str]) -> str:
         table = self._table
         aliased = {quoted(key._names[0]): key for key in self._keys if key._names}
-        fields = [aliased.get(table._sql_of(field), field) for field in fields]
         # Within an expression, as in an aggregate, the name of a column means that column.
         columns = set(map(quoted, table._names()))
-        replacements = {name: table._sql_of(key) for name, key in aliased.items() if name not in columns} | replacements
-        return table._items(fields, replacements)
+        aliases = {name: table._sql_of(key) for name, key in aliased.items() if name not in columns}
+        fields = [aliased.get(table._sql_of(field, aliases=aliases), field) for field in fields]
+        return table._items(fields, replacements, aliases)
 
 
 class GroupWindowedTable:
