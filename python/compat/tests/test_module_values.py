@@ -3,10 +3,13 @@
 import contextlib
 import importlib
 import io
+import multiprocessing
 import os
+import pickle
 import queue
 import sys
 import tempfile
+import threading
 import unittest
 from pathlib import Path
 from unittest import mock
@@ -80,6 +83,29 @@ class ModuleValuesTest(unittest.TestCase):
         self.of_program.stop.set()
         self.assertTrue(limits.stop.is_set())
         self.assertEqual(self.said.getvalue(), "")
+
+    def serve_reader_that_has_ended(self, items):
+        ours, theirs = multiprocessing.Pipe()
+        with theirs:
+            theirs.send((channels.share(items).number, "get", pickle.dumps(((), {}))))
+        server = threading.Thread(target=channels._serve, args=(ours,), daemon=True)
+        server.start()
+        server.join(5)
+        self.assertFalse(server.is_alive())
+
+    def test_an_item_that_reaches_no_function_keeps_its_place_and_counts_once(self):
+        for kind in (queue.Queue, queue.SimpleQueue, queue.PriorityQueue, queue.LifoQueue):
+            with self.subTest(kind.__name__):
+                items = kind()
+                for item in (3, 2, 1) if kind is queue.LifoQueue else (1, 2, 3):
+                    items.put(item)
+                self.serve_reader_that_has_ended(items)
+                self.assertEqual([items.get_nowait() for _ in range(items.qsize())], [1, 2, 3])
+                self.assertEqual(getattr(items, "unfinished_tasks", 3), 3)
+
+    def test_a_function_that_has_ended_stops_waiting_for_an_item(self):
+        self.serve_reader_that_has_ended(queue.Queue())
+        self.assertRaises(queue.Empty, self.of_functions().alerts.get, timeout=0.1)
 
     def test_only_the_own_user_reaches_the_queues(self):
         # Early releases of Python 3.10 choose an abstract socket, which has no permissions.

@@ -5,11 +5,15 @@ Each stays in the program, and functions call its methods through a socket.
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import functools
+import math
 import os
 import pickle
 import queue
 import threading
+import time
 import types
 from multiprocessing.connection import Client, Connection, Listener
 from multiprocessing.util import get_temp_dir
@@ -20,6 +24,8 @@ from pyflink._runtime import pickling
 KINDS = (queue.Queue, queue.SimpleQueue, threading.Event)
 _QUEUE_METHODS = ("put", "put_nowait", "get", "get_nowait", "qsize", "empty", "full", "task_done", "join")
 _EVENT_METHODS = ("set", "clear", "is_set", "wait")
+# How often a wait for an item looks whether its function has ended.
+_LOOK_SECONDS = 0.05
 
 
 class Channel(NamedTuple):
@@ -65,7 +71,10 @@ def _serve(connection: Connection) -> None:
             result = failure = None
             try:
                 arguments, options = pickle.loads(pickled)
-                result = getattr(_shared[number], method)(*arguments, **options)
+                if method == "get":
+                    result = _get(_shared[number], connection, *arguments, **options)
+                else:
+                    result = getattr(_shared[number], method)(*arguments, **options)
                 reply = _pickled((result, None), "what the program has put in a queue")
             except Exception as error:
                 failure = error
@@ -74,9 +83,42 @@ def _serve(connection: Connection) -> None:
                 connection.send_bytes(reply)
             except OSError:
                 # The job has ended while a thread of it waited for an item, which is left for other readers.
-                if method == "get" and failure is None:
-                    _shared[number].put(result)
+                if method in ("get", "get_nowait") and failure is None:
+                    _put_back(_shared[number], result)
                 return
+
+
+def _get(items: Any, connection: Connection, block: bool = True, timeout: float | None = None) -> Any:
+    """Gives up when the reader has ended, so that it takes none of the items that the program puts later."""
+    left = math.inf if timeout is None else timeout
+    deadline = time.monotonic() + left
+    while True:
+        try:
+            return items.get(block, min(left, _LOOK_SECONDS))
+        except queue.Empty:
+            left = deadline - time.monotonic()
+            # A waiting reader sends nothing, so only its end can be read.
+            if not block or left <= 0 or connection.poll():
+                raise
+
+
+def _put_back(items: Any, item: Any) -> None:
+    """Makes it the next item again. `put` would append it, wait for room, and count a second task for `join`."""
+    if isinstance(items, queue.Queue):
+        with items.not_empty:
+            if isinstance(items.queue, collections.deque):
+                items.queue.appendleft(item)
+            else:
+                items._put(item)
+            items.not_empty.notify()
+        return
+    # A `SimpleQueue` can only be filled anew.
+    taken = [item]
+    with contextlib.suppress(queue.Empty):
+        while True:
+            taken.append(items.get_nowait())
+    for each in taken:
+        items.put(each)
 
 
 def _pickled(value: Any, what: str) -> bytes:
