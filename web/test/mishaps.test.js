@@ -77,6 +77,9 @@ describe("mishaps", () => {
     await type(insert("once"));
     await page.getByRole("button", { name: "Run", exact: true }).dblclick();
     await see(/A job was started|has already started/);
+    await query(`${sequence(3)} SELECT id FROM ids`);
+    await page.getByText("Complete", { exact: true }).waitFor();
+    await type(insert("once"));
     await press("Run");
     await see("no other job was started");
     assert.equal(await runCount("once"), 1);

@@ -7,8 +7,9 @@ import { useFetch } from "../parts";
 import { refused } from "./code";
 
 const STARTED_MAX = 100;
+const ORDERS_MAX = 100;
 
-/** The last order of an editor. It outlives the page, since a lost answer invites a reload. */
+/** An order that may have started a job. It outlives the page, since a lost answer invites a reload. */
 interface Order { body: string; key: string }
 
 const startedBy = (path: string): string[] => recall<string[]>(`jobs of ${path}`) ?? [];
@@ -19,7 +20,7 @@ export interface Starting {
   repeated: string[];
   /** Sends the order, unless one is under way. `isNew` is whether it has started a job that this tab did not know. */
   start(body: object): Promise<{ verdict: Verdict; isNew: boolean } | null>;
-  /** Lets the next order start other jobs, even if it is the same. */
+  /** Lets the last order start other jobs when it is given again. */
   renew(): void;
 }
 
@@ -28,9 +29,10 @@ export function useStart(path: string): Starting {
   const [repeated, setRepeated] = useState<string[]>([]);
   // A second key press can come before the page is drawn again.
   const isUnderWay = useRef(false);
-  // The tab's storage may have no room for the order.
-  const last = useRef<Order | undefined>(undefined);
-  const keep = (order?: Order): void => remember(`order to ${path}`, (last.current = order));
+  // The tab's storage may have no room for the orders. The newest is first.
+  const kept = useRef<Order[] | undefined>(undefined);
+  const orders = (): Order[] => kept.current ?? recall<Order[]>(`orders to ${path}`) ?? [];
+  const keep = (all: Order[]): void => remember(`orders to ${path}`, (kept.current = all.slice(0, ORDERS_MAX)));
   const unanswered = (refusal: Refusal): Verdict =>
     refused(refusal.isUnanswered ? new Error(`${refusal.message}. A job may have started. Send the same text again: that starts no second job.`) : refusal);
   const start: Starting["start"] = async (body) => {
@@ -38,19 +40,22 @@ export function useStart(path: string): Starting {
     isUnderWay.current = true;
     setBusy(true);
     setRepeated([]);
-    const before = last.current ?? recall<Order>(`order to ${path}`);
-    const order = before?.body === JSON.stringify(body) ? before : { body: JSON.stringify(body), key: newKey() };
-    keep(order);
+    const [text, before] = [JSON.stringify(body), orders()];
+    const order = before.find((one) => one.body === text) ?? { body: text, key: newKey() };
+    const others = before.filter((one) => one !== order);
+    keep([order, ...others]);
     const verdict = await request<Verdict>("POST", path, { ...body, key: order.key }).catch(unanswered);
     const known = startedBy(path);
     const ids = verdict.results.flatMap(({ job_id, result_uri }) => (job_id && !result_uri ? [job_id] : []));
+    // Queries must not push out the orders that have started jobs.
+    if (ids.length === 0 && verdict.problems.length === 0) keep(others);
     remember(`jobs of ${path}`, [...new Set([...ids, ...known])].slice(0, STARTED_MAX));
     setRepeated(ids.filter((id) => known.includes(id)));
     isUnderWay.current = false;
     setBusy(false);
     return { verdict, isNew: ids.some((id) => !known.includes(id)) };
   };
-  return { isBusy, repeated, start, renew: () => keep() };
+  return { isBusy, repeated, start, renew: () => keep(orders().slice(1)) };
 }
 
 export function Repeated({ starting: { repeated, renew }, run }: { starting: Starting; run(): void }): JSX.Element {
