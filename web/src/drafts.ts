@@ -2,6 +2,7 @@
 import { useState } from "preact/hooks";
 
 const REPLACED_MAX = 10;
+const OWNER = "owner of the drafts";
 
 /** The draft of the SQL editor. */
 export const SQL_DRAFT = "SQL script";
@@ -21,6 +22,12 @@ export function remember(name: string, value: unknown): void {
   } catch {
     // The browser's quota is spent, and the value lasts as long as its page.
   }
+}
+
+/** Drafts outlast the expiry of a token, but only for a holder of the same name. */
+export function claimDrafts(name: string): void {
+  if ((recall<string>(OWNER) ?? name) !== name) sessionStorage.clear();
+  remember(OWNER, name);
 }
 
 /** The text of an input, which outlives its page once it differs from `initial`. */

@@ -10,6 +10,13 @@ export const isLogoutPending = (): boolean => localStorage.getItem(PENDING) !== 
 /** A new login replaces the cookie. */
 export const dropLogout = (): void => localStorage.removeItem(PENDING);
 
+/** Each tab has its own drafts, so it must hear of a logout in another. */
+export function followLogout({ key, newValue }: StorageEvent): void {
+  if (key !== PENDING || newValue === null) return;
+  sessionStorage.clear();
+  dispatchEvent(new Event(LOGGED_OUT));
+}
+
 export async function logOut(): Promise<void> {
   localStorage.setItem(PENDING, "");
   sessionStorage.clear();

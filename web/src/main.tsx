@@ -4,12 +4,13 @@ import { render, type JSX } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { AccessPage, Login } from "./access";
 import { LOGGED_OUT, may, request, type Caller, type Refusal, type Role } from "./api";
+import { claimDrafts } from "./drafts";
 import { CatalogPage } from "./catalog";
 import { ClusterPage } from "./cluster";
 import { DataSetsPage } from "./data-sets";
 import { JobPage } from "./job/page";
 import { JobsPage } from "./jobs";
-import { isLogoutPending, logOut } from "./logout";
+import { followLogout, isLogoutPending, logOut } from "./logout";
 import { Empty, Lazy, Loading, NeedsRole, Problem, Session, THEME_CHANGED, useTheme } from "./parts";
 import { Connection, type Live } from "./socket";
 import "./style.css";
@@ -95,17 +96,22 @@ function Frame({ caller }: { caller: Caller }): JSX.Element {
 
 function App(): JSX.Element {
   const [state, setState] = useState<Caller | "logged out" | Refusal | null>(null);
+  const enter = (caller: Caller): void => {
+    if (caller.has_token) claimDrafts(caller.name);
+    setState(caller);
+  };
   useEffect(() => {
     addEventListener(LOGGED_OUT, () => setState("logged out"));
+    addEventListener("storage", followLogout);
     const ask = (): Promise<void> =>
-      request<Caller>("GET", "/api/caller").then(setState, (refusal: Refusal) => {
+      request<Caller>("GET", "/api/caller").then(enter, (refusal: Refusal) => {
         if (refusal.status === 401) return;
         setState(refusal);
         setTimeout(ask, 2000);
       });
     void (isLogoutPending() ? logOut() : ask());
   }, []);
-  if (state === "logged out") return <Login done={setState} />;
+  if (state === "logged out") return <Login done={enter} />;
   if (state instanceof Error) return <main><h1>Weir</h1><Problem>{state.message}</Problem></main>;
   return state ? <Frame caller={state} /> : <main><Loading /></main>;
 }
