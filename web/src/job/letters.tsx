@@ -23,7 +23,15 @@ interface Letter {
   failed_at_unix_ms: number | null;
   is_replayed: boolean;
 }
-interface LetterPage { places: string[]; count: number; codes: Record<string, number>; is_partial: boolean; letters: Letter[]; next: string | null }
+interface LetterPage {
+  places: string[];
+  count: number;
+  codes: Record<string, number>;
+  is_partial: boolean;
+  unread_runs: Record<string, string>;
+  letters: Letter[];
+  next: string | null;
+}
 
 const shortened = (text: string): string => (text.length > SHOWN_CHARS_MAX ? `${text.slice(0, SHOWN_CHARS_MAX)}… (the download has the rest)` : text);
 
@@ -32,13 +40,16 @@ function DownloadAll({ name, path }: { name: string; path: string }): JSX.Elemen
   const [state, setState] = useState<"idle" | "busy" | Error>("idle");
   const download = async (): Promise<void> => {
     const lines: string[] = [];
+    const unread = new Set<string>();
     for (let after: string | null = ""; after !== null; ) {
       const page: LetterPage = await request<LetterPage>("GET", `${path}&${new URLSearchParams({ after, limit: DOWNLOAD_PAGE_SIZE })}`);
       if (page.is_partial) throw new Error("the gateway cannot read all letters within ten seconds: use `weir dlq`");
       lines.push(...page.letters.map((letter) => `${JSON.stringify(letter)}\n`));
+      for (const id of Object.keys(page.unread_runs)) unread.add(id.slice(0, 8));
       after = page.next;
     }
     save(name, "jsonl", lines.join(""));
+    if (unread.size > 0) throw new Error(`the download lacks the kept letters of these runs: ${[...unread].join(", ")}`);
   };
   const start = (): void => {
     setState("busy");
@@ -81,9 +92,10 @@ function Letters({ job: { summary }, isNamed }: { job: Job; isNamed: boolean }):
   const path = `/api/jobs/${summary.job_id}/dead-letters?${new URLSearchParams({ ...filter, all_runs: `${isNamed}` })}`;
   const { after, start } = trail.at(-1) ?? { after: "", start: 0 };
   const { data, error, isStale, reload } = useFetch<LetterPage>(`${path}&${new URLSearchParams({ after })}`);
+  const unread = Object.entries(data?.unread_runs ?? {});
   const aside = (
     <>
-      {data && !isStale && !error && <span class="muted">{data.is_partial && "At least "}{plural(data.count, "letter")}</span>}
+      {data && !isStale && !error && <span class="muted">{(data.is_partial || unread.length > 0) && "At least "}{plural(data.count, "letter")}</span>}
       <select aria-label="Code" value={filter.code} onChange={(event) => narrow({ code: event.currentTarget.value })}>
         <option value="">All codes</option>
         {Object.entries(data?.codes ?? {}).map(([code, sum]) => <option value={code}>{code} ({count(sum)})</option>)}
@@ -111,6 +123,7 @@ function Letters({ job: { summary }, isNamed }: { job: Job; isNamed: boolean }):
   return (
     <>
       {data?.is_partial && <div class="notice warning">Reading was given up after ten seconds, so letters are missing here. <code>weir dlq list</code> reads all.</div>}
+      {unread.map(([id, reason]) => <div class="notice warning">The kept letters of <a href={`#/jobs/${id}`}>run {id.slice(0, 8)}</a> are missing here: {reason}</div>)}
       <Card title={`Letters and late rows of ${isNamed ? "all runs" : "this run"}`} aside={aside}>{content()}</Card>
     </>
   );

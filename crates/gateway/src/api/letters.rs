@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use weir_client::connection::Client;
 use weir_client::dead_letters::{self, Chosen, Filter, KeptLetters, Letter, LetterId, REPLAYED};
 
 use super::records::{check_files, scan};
@@ -41,6 +42,8 @@ pub(super) struct DeadLetters {
     codes: BTreeMap<String, u64>,
     /// Whether reading ended after ten seconds, before the last letter.
     is_partial: bool,
+    /// The other runs whose kept letters are missing, each with the reason.
+    unread_runs: BTreeMap<String, String>,
     /// Newest first.
     letters: Vec<DeadLetter>,
     /// Leads to the older letters, if there are any.
@@ -151,8 +154,34 @@ impl Page {
     fn finish(self, places: Vec<String>, is_partial: bool) -> DeadLetters {
         let next = self.left_out.and(self.letters.keys().next().cloned());
         let letters = self.letters.into_values().rev().collect();
-        DeadLetters { places, count: self.count, codes: self.codes, is_partial, letters, next }
+        let unread_runs = BTreeMap::new();
+        DeadLetters { places, count: self.count, codes: self.codes, is_partial, unread_runs, letters, next }
     }
+}
+
+/// The kept letters of a run and of those others that can be read, and why the rest cannot.
+async fn fetch_readable(
+    client: &mut Client,
+    job_id: &str,
+    other_ids: &[String],
+) -> anyhow::Result<(KeptLetters, BTreeMap<String, String>)> {
+    let error = match KeptLetters::fetch_with_runs(client, job_id, other_ids, false).await {
+        Ok(kept) => return Ok((kept, BTreeMap::new())),
+        Err(error) => error,
+    };
+    let mut readable = Vec::new();
+    let mut unread = BTreeMap::new();
+    for id in other_ids {
+        if let Err(reason) = KeptLetters::fetch_with_runs(client, id, &[], false).await {
+            unread.insert(id.clone(), format!("{reason:#}"));
+        } else {
+            readable.push(id.clone());
+        }
+    }
+    if unread.is_empty() {
+        return Err(error);
+    }
+    Ok((KeptLetters::fetch_with_runs(client, job_id, &readable, false).await?, unread))
 }
 
 pub(super) async fn list(call: Call, filter: LetterFilter) -> Result<Json<DeadLetters>> {
@@ -168,8 +197,8 @@ pub(super) async fn list(call: Call, filter: LetterFilter) -> Result<Json<DeadLe
         other_ids.extend(others.map(|other| other.job_id));
     }
     let mut client = call.cluster.jobs()?;
-    let kept = scan(&call, KeptLetters::fetch_with_runs(&mut client, &run.job_id, &other_ids, false)).await?;
-    let mut kept = kept.ok_or_else(|| {
+    let kept = scan(&call, fetch_readable(&mut client, &run.job_id, &other_ids)).await?;
+    let (mut kept, unread_runs) = kept.ok_or_else(|| {
         ApiError::unavailable("the checkpoint store was not read within ten seconds: use `weir dlq`")
     })?;
     kept.places.job.iter().try_for_each(|job| check_files(&call, job))?;
@@ -190,7 +219,7 @@ pub(super) async fn list(call: Call, filter: LetterFilter) -> Result<Json<DeadLe
         }
     });
     let is_partial = scan(&call, reading).await?.is_none();
-    Ok(Json(page.finish(places, is_partial)))
+    Ok(Json(DeadLetters { unread_runs, ..page.finish(places, is_partial) }))
 }
 
 #[cfg(test)]
