@@ -50,10 +50,9 @@ fn rebuild_refills_a_truncated_table() {
 
 #[test]
 #[ignore = "make test-long"]
-fn reread_passes_a_logged_text_that_is_not_utf8() {
+fn reread_passes_the_truncation_of_a_table_in_mysql() {
     let source = MariaDbServer::start_mysql(&["--log-bin=log", "--binlog-row-metadata=FULL"]);
-    // MySQL only warns of a byte that ASCII lacks.
-    source.sql("CREATE TABLE t (id int PRIMARY KEY, note text CHARSET ascii); INSERT INTO t VALUES (1, 'a')");
+    source.sql("CREATE TABLE t (id int PRIMARY KEY, note text); INSERT INTO t VALUES (1, 'a')");
     let database = PostgresServer::start();
     let script = format!(
         "SET 'execution.checkpointing.interval' = '300 ms';
@@ -70,13 +69,12 @@ fn reread_passes_a_logged_text_that_is_not_utf8() {
     says(site.apply(&[], &flags), "Revision 1 runs");
     has_totals(&database, "1|1");
 
-    source.sql("SET sql_mode = ''; INSERT INTO t VALUES (2, x'ff')");
-    stops_with(&site, "must be corrected; read the table again with `weir reread JOB TABLE`");
+    source.sql("TRUNCATE t; INSERT INTO t VALUES (1, 'dddd'), (2, 'bb')");
+    stops_with(&site, "read the table again with `weir reread JOB TABLE`");
 
-    source.sql("UPDATE t SET note = 'bb' WHERE id = 2");
     says(site.run("reread orders notes"), "The reread is done");
     source.sql("INSERT INTO t VALUES (3, 'ccc')");
-    has_totals(&database, "1|1 2|2 3|3");
+    has_totals(&database, "1|4 2|2 3|3");
 }
 
 const NAMES: &str = "
