@@ -12,13 +12,16 @@ fn all(groups: Groups) -> impl Iterator<Item = &'static Setting> {
 
 /// The names of the settings that a factory reads when it is given a format.
 fn read_names(role: &str, kind: &Kind, format: &str) -> BTreeSet<String> {
-    let given = BTreeMap::from([
+    let mut given = BTreeMap::from([
         ("?".to_owned(), Value::from("")),
         ("format".to_owned(), format.into()),
         ("upsert".to_owned(), true.into()),
         ("path".to_owned(), "/in/".into()),
         ("schema".to_owned(), Value::List(vec!["id STRING".into()])),
     ]);
+    // A message may leave an internal setting out unless it is given.
+    let internal = all(kind.settings).filter(|setting| setting.is_internal);
+    given.extend(internal.map(|setting| (setting.name.to_owned(), false.into())));
     let (registry, settings) = (crate::registry(), Settings::new("", &given));
     match role {
         "source" => drop(registry.source(kind.name).expect("a source").describe(&settings)),
